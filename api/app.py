@@ -41,11 +41,11 @@ from api.operator.access import access_blueprint
 from api.operator.app import ROUTE_PREFIXES, operator_app
 from api.operator.classes import classes_blueprint
 from api.operator.console.address import ConsoleAddress
+from api.operator.console.allowed_pages import AllowedPages
 from api.operator.console.console import console_blueprint, is_console_path, operator_port_error_response
-from api.operator.console.gate import ApiGateway
+from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import Links
-from api.operator.console.offers import AllowedPages
 from api.operator.console.passwords import PasswordSignIn
 from api.operator.console.roles import RoleAssumer
 from api.operator.console.sessions import Sessions
@@ -90,8 +90,8 @@ from api.protocols.rest.links import LinkHandlers
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.composition import S3Service, compose_s3
 from api.protocols.s3.formats.regions import Regions
+from api.protocols.s3.share_links import ShareLinkHandler
 from api.protocols.s3.signed_calls import RestSignatureAuthenticator
-from api.protocols.s3.visits import ShareLinkHandler
 from api.protocols.s3.website import WebsiteDialect
 from api.router import Router
 from api.runtime.admission.rates import RateLimiter

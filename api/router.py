@@ -13,7 +13,7 @@ request without credentials goes to the REST API if its path and method exist in
 Transactions always go to the REST API, regardless of their authentication. Their path is not a valid bucket name.
 
 An unsigned request for the host name of a website goes to that website. A request with the token of a shared link goes
-to `api.protocols.s3.visits`.
+to `api.protocols.s3.share_links`.
 """
 
 from collections.abc import Awaitable, Mapping

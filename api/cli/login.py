@@ -14,14 +14,14 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import TEXT, json_option, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.client import profiles
-from api.client.certificate_authority import fetch_ca_certificate
+from api.client.ca_certificate import fetch_ca_certificate
 from api.client.endpoint import Access, profile_in_use, require_endpoints, validate_keys, with_environment_keys
 from api.client.http import Client
 from api.client.ports import find_port, read_ports
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, Unavailable, suppress_refused
+from cluster.input_files import read_secret, read_text
 from cluster.ports import is_loopback
-from cluster.typed_files import read_secret, read_text
 
 
 @click.command()

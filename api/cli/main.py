@@ -98,7 +98,7 @@ class _RootGroup(click.Group):
             except Refused as error:
                 if error.code != "NeedsShell":
                     raise
-                from api.cli.needed_shell import add_host_hint
+                from api.cli.needs_shell_hint import add_host_hint
 
                 raise add_host_hint(error, [ctx.invoked_subcommand or "", *arguments]) from None
 

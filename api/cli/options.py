@@ -15,9 +15,9 @@ from api.client.names import Name, parse_name, parse_name_with_key, without_sche
 from api.client.ports import find_operator_access
 from api.client.value_warnings import prefix_warning, size_warning
 from cluster.config import FILE_NAME, Config, load
+from cluster.input_files import read_bytes, read_required
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
-from cluster.typed_files import read_bytes, read_required
 
 
 def dir_option[F: Callable[..., Any]](

@@ -9,8 +9,8 @@ from pathlib import Path
 from api.client.http import Client
 from api.client.paths import bucket_path
 from cluster.errors import Refused
+from cluster.input_files import read_bytes
 from cluster.text import decode_text
-from cluster.typed_files import read_bytes
 
 _SSE = "x-amz-server-side-encryption"
 _SOURCE_SSE = "x-amz-copy-source-server-side-encryption"

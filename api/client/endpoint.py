@@ -33,12 +33,12 @@ from api.client import known_clusters, profiles
 from api.client.progress import escape_for_terminal
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, load, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.input_files import UnusableFile, read_text
 from cluster.linux import IS_LINUX, require_linux
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
-from cluster.typed_files import UnusableFile, read_text
 from cluster.work_folder import active_folder, host_file_names, is_work_folder, persistent_folder_of
 
 DEFAULT_DIRECTORY = "./data"

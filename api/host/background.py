@@ -31,7 +31,7 @@ from cluster.local.hosts import is_open_to_hosts, own_host_address, read_address
 from cluster.local.listed_hosts import AUTOJOIN_FILE
 from cluster.local.public import has_public_ca, name_constraint_advice
 from cluster.local.role_logs import parse_last_line
-from cluster.local.shown_log import DETACHED_VARIABLE
+from cluster.local.stderr_echo import DETACHED_VARIABLE
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running_error
 from cluster.process import ExternalProcess, find_process, read_pid
 from cluster.work_folder import active_folder, is_supervised, persistent_folder_of

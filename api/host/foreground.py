@@ -31,7 +31,7 @@ from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, No
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_address_change
 from cluster.local.log_pipe import LogPipe
-from cluster.local.shown_log import BackgroundWriter
+from cluster.local.stderr_echo import BackgroundWriter
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
 from cluster.local.takeover import outer_folder

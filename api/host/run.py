@@ -42,7 +42,7 @@ from cluster.local.hosts import (
 )
 from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
-from cluster.local.shown_log import unblock_stderr
+from cluster.local.stderr_echo import unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
 from cluster.local.takeover import refuse_unchecked_takeover, refuse_unfinished_takeover
 from cluster.local.waiting import refuse_waiting_host

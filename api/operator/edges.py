@@ -16,7 +16,7 @@ from api.protocols.origin.addresses import (
     check_origin,
     token_origins,
 )
-from api.protocols.origin.facts import describe_edges
+from api.protocols.origin.edge_status import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeAdded, EdgeList, NewEdge
 from api.protocols.origin.token import EdgeToken, hash_secret, new_secret

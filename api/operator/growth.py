@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
-from api.operator.kept_file import BestEffortJsonFile
+from api.operator.best_effort_file import BestEffortJsonFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config
 from cluster.errors import TrilithError

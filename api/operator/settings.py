@@ -4,7 +4,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.runtime.openapi.operations import described
 from cluster.config import Config
-from cluster.local.shown_settings import redact_settings
+from cluster.local.redacted_settings import redact_settings
 
 
 def settings_blueprint(config: Config) -> Blueprint:

@@ -13,7 +13,7 @@ import trio
 
 from api.core.data.nodes import Nodes, NodeState
 from api.runtime.workers.worker import Worker
-from api.steward.disk_facts import sync_disk_attributes
+from api.steward.disk_attributes import sync_disk_attributes
 from chunkd.protocol.failure_detector import DOWN_S
 from cluster.errors import suppress_refused
 from cluster.limits import Timings

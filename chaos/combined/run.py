@@ -14,7 +14,7 @@ from typing import Unpack
 import msgspec
 import trio
 
-from chaos.combined import account, faults, losses
+from chaos.combined import faults, replica_faults, violation_report
 from chaos.combined.backups import BackupWorkload
 from chaos.combined.checks import RECOVERY_TIMEOUT_S, check_usage_matches_listing, wait_recovered
 from chaos.combined.coded_objects import ErasureCodingWorkload
@@ -44,9 +44,9 @@ FAULT_KINDS: Mapping[str, tuple[InjectFault, float]] = {
     "partition": (faults.inject_partition, 4),
     "slow": (faults.inject_slow_links, 4),
     "disk": (faults.inject_disk_error, 6),
-    "rot": (losses.inject_bit_rot, 3),
+    "rot": (replica_faults.inject_bit_rot, 3),
     "clock": (faults.inject_clock_jump, 4),
-    "wipe": (losses.inject_disk_wipe, 10),
+    "wipe": (replica_faults.inject_disk_wipe, 10),
     "node": (add_or_remove_daemon, 5),
 }
 """For each kind of fault, the function that injects it and the longest pause in seconds between two such faults."""
@@ -180,7 +180,7 @@ async def _check_bank(site: ClusterUnderTest, bank: BankWorkload) -> None:
         site.record_violation(violation)
     site.harness.run.counts.update(bank.counts)
     if site.harness.load.history.violations:
-        (site.roles.folder.parent / account.TRANSFERS_FILE).write_bytes(msgspec.json.encode(bank.history))
+        (site.roles.folder.parent / violation_report.TRANSFERS_FILE).write_bytes(msgspec.json.encode(bank.history))
 
 
 async def _inject_faults(site: ClusterUnderTest, kinds: Sequence[str], minutes: float, pauses: float) -> float:
@@ -207,7 +207,7 @@ def _finish_run(site: ClusterUnderTest, folder: Path, began: float, minutes: flo
     found.add_sample(run_log.GAP_SAMPLE, site.harness.load.progress.longest_gap_s(began, began + 60 * minutes))
     found.seconds = round(trio.current_time() - began, 1)
     if found.violations or found.lost:
-        account.write_violation_report(folder.parent, site, began)
+        violation_report.write_violation_report(folder.parent, site, began)
     return found
 
 

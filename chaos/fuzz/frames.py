@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 import trio
 
-from chaos.fuzz.damage import mutate_bytes, split_randomly
+from chaos.fuzz.mutations import mutate_bytes, split_randomly
 from chaos.fuzz.run import CASES_PER_CONNECTION, RESPONSE_TIMEOUT_S, BatchOutcome
 from chaos.fuzz.values import RandomValueGenerator, encode
 from chunkd.protocol import messages as chunk_messages

@@ -30,7 +30,7 @@ from api.migration.minio.drives.client import DriveClient
 from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
-from chaos.fuzz.damage import mutate_bytes
+from chaos.fuzz.mutations import mutate_bytes
 from chaos.fuzz.run import BatchOutcome
 from cluster.errors import UNDECODABLE, Corrupt, TrilithError, suppress_refused
 from cluster.limits import KIB

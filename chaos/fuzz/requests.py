@@ -19,7 +19,6 @@ import trio
 from api.client.endpoint import Access
 from api.protocols.s3.auth.signing_key import format_error_time
 from api.runtime.http.messages import parse_headers
-from chaos.fuzz.damage import mutate_bytes, shorter_variants, split_randomly
 from chaos.fuzz.examples import (
     ExampleRequest,
     encode_form_policy,
@@ -27,6 +26,7 @@ from chaos.fuzz.examples import (
     random_request,
     random_xml_request,
 )
+from chaos.fuzz.mutations import mutate_bytes, shorter_variants, split_randomly
 from chaos.fuzz.run import CASES_PER_CONNECTION, RESPONSE_TIMEOUT_S, BatchOutcome
 from chaos.fuzz.signing import CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED, RequestSigner
 from chaos.harness.http_client import Connection

@@ -39,7 +39,7 @@ FEATURES: dict[str, tuple[str, ...]] = {
 }
 DISASTERS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("backup", "recovery"), LAYOUTS),
-    **dict.fromkeys(("repair", "salvage"), (ONE_FOLDER,)),
+    **dict.fromkeys(("mending", "salvage"), (ONE_FOLDER,)),
 }
 """The disasters that a seed can end with, each with the layouts that support it."""
 

@@ -27,7 +27,7 @@ from cluster.config import (
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.endpoints import is_copied_folder
-from cluster.names import resolve_host
+from cluster.name_resolution import resolve_host
 from cluster.ports import is_address_in_use, routable_host_of, with_host
 
 _LOCATION_FILE = "run/location"

@@ -4,7 +4,7 @@ import os
 import re
 
 from cluster.errors import Refused
-from cluster.typed_files import read_text
+from cluster.input_files import read_text
 
 LISTED_VARIABLE = "TRILITH_LISTED_HOSTS"
 """The environment variable that passes the value of `--hosts` to the nodes.

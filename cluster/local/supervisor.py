@@ -23,7 +23,7 @@ Rules:
   waits for those that are still exiting.
 * A full disk or a closed terminal does not stop the supervisor. Output that cannot be written is dropped.
 * The nodes write their logs to pipes (`log_pipe`), so a hanging drive blocks no request. Their warnings also go to
-  standard error (`shown_log`).
+  standard error (`stderr_echo`).
 """
 
 import contextlib
@@ -60,7 +60,7 @@ from cluster.local.exits import (
 from cluster.local.forks import make_fork_runner, prepare_forks
 from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
-from cluster.local.shown_log import WarningEcho
+from cluster.local.stderr_echo import WarningEcho
 from cluster.log import get_logger
 from cluster.lost_reports import flag_disks_under_replicated
 from cluster.memory import export_host_roles

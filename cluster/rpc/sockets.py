@@ -25,7 +25,7 @@ from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity, peer_name
 from cluster.limits import UNIX_PATH_BYTES_MAX
-from cluster.names import resolve_host, was_lookup_slow
+from cluster.name_resolution import resolve_host, was_lookup_slow
 from cluster.ports import routable_host_of
 from cluster.rpc.streams import Connection, TlsConnection, connection_from_stream
 

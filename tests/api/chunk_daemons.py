@@ -79,7 +79,7 @@ class SpaceMetadata(FakeMetadata):
                 raise AssertionError(command)
         return Done(self.revision)
 
-    def answer(self, query: Query) -> QueryResult:
+    def run_query_with_reader(self, query: Query) -> QueryResult:
         """Return the space, or the holders of chunks."""
         match query:
             case GetSpace():

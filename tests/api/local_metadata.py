@@ -151,7 +151,7 @@ class LaggingMetadata(FakeMetadata):
         """The changes that reads returned."""
         return self._known
 
-    def answer(self, query: Query) -> QueryResult:
+    def run_query_with_reader(self, query: Query) -> QueryResult:
         """The response to a query."""
         self._known = self._known.extended_to(*access_changes_since(self.state.rows, self._known.revision))
         return super().run_query_with_reader(query)

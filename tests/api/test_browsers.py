@@ -91,7 +91,7 @@ async def test_a_signature_survives_only_the_changes_that_have_no_effect() -> No
             assert code(await send(signed, changed)) == "", changed
         for signed, changed, named in (
             ({}, {"host": "upstream", "x-forwarded-host": "example.com"}, b"upstream"),
-            ({"x-amz-meta-a_b": "1"}, {"x-amz-meta-a_b": None}, b"proxy: x-amz-meta-a_b"),
+            ({"x-amz-meta-a_b": "1"}, {"x-amz-meta-a_b": None}, b"a proxy removed them: x-amz-meta-a_b"),
             ({"content-length": "7"}, {"content-length": None}, b"proxy: content-length"),
         ):
             answer = await send(signed, changed)

@@ -29,5 +29,5 @@ async def test_a_sleeping_drive_gets_a_turn_only_to_save_its_table(
     store.put_many([as_chunk(random_bytes(5000)) for _ in range(changes)], 1)
     with trio.move_on_after(10 * MAINTENANCE_INTERVAL_S):
         await StoreMaintenance(store, StoreThreads(), lambda: None).run()
-    assert (calls.count("upkeep"), store.packs.is_save_due) == (turns, False)
+    assert (calls.count("run_maintenance"), store.packs.is_save_due) == (turns, False)
     store.close()

@@ -4,7 +4,7 @@ from collections import Counter
 
 import click
 
-from api.cli.bucket_snapshots.points import resolve_snapshot_or_time
+from api.cli.bucket_snapshots.snapshot_or_time import resolve_snapshot_or_time
 from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket

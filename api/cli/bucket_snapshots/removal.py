@@ -2,8 +2,8 @@
 
 import time
 
-from api.cli.bucket_snapshots.points import fetch_snapshots_and_history
 from api.cli.bucket_snapshots.settings import remove_snapshot, set_history_and_schedules
+from api.cli.bucket_snapshots.snapshot_or_time import fetch_snapshots_and_history
 from api.cli.output import print_message
 from api.client.http import Client
 from api.client.paths import bucket_path

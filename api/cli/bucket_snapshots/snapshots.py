@@ -3,8 +3,8 @@
 import click
 import msgspec
 
-from api.cli.bucket_snapshots.points import fetch_snapshots_and_history, resolve_snapshot_or_time
 from api.cli.bucket_snapshots.settings import describe_snapshots, remove_snapshot
+from api.cli.bucket_snapshots.snapshot_or_time import fetch_snapshots_and_history, resolve_snapshot_or_time
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.shell.names import complete_bucket

@@ -12,10 +12,10 @@ import click
 from api.cli.options import SizeType
 from api.protocols.origin.token import EdgeToken, parse_token
 from cluster.errors import Refused
+from cluster.input_files import read_text
 from cluster.limits import MIB
 from cluster.linux import require_linux
 from cluster.ports import is_loopback, join_listen
-from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
     from api.edge.server.process import EdgeSettings

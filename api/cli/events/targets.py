@@ -28,8 +28,8 @@ from api.core.operations.replication.states import LinkState
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
+from cluster.input_files import read_required, read_secret, read_text
 from cluster.text import human_bytes, human_seconds, plural
-from cluster.typed_files import read_required, read_secret, read_text
 from metaraft.protocol.targets import DROPPABLE_PROPERTIES
 
 _SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - the name of an environment variable, not a secret

@@ -15,7 +15,7 @@ from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_im
 from api.migration.importing.source import BucketEndpoint, SourceClient, SourceStore
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused
-from cluster.typed_files import read_text
+from cluster.input_files import read_text
 
 _KEYS_BYTES_MAX = 32 * 1024
 

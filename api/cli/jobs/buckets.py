@@ -4,7 +4,7 @@ import shlex
 
 import click
 
-from api.cli.bucket_snapshots.points import resolve_snapshot_or_time
+from api.cli.bucket_snapshots.snapshot_or_time import resolve_snapshot_or_time
 from api.cli.jobs.following import (
     describe_counts,
     describe_step,

@@ -4,8 +4,8 @@ from typing import Any
 
 import click
 
+from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.jobs.following import no_wait_option, print_plan, report_job_outcome, start_job
-from api.cli.kept_encryption import EncryptionPreserver
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name

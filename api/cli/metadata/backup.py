@@ -14,7 +14,7 @@ from api.cli.output import print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
 from api.host.admin.saving import save_snapshot
 from api.host.backup.opening import backup_root_folder, is_bucket_destination, is_full_backup_destination
-from api.host.backup.verified import KEYS_SHOWN_MAX, BackupContents, describe_needed_cluster_keys, verify_backup
+from api.host.backup.verify_metadata import KEYS_SHOWN_MAX, BackupContents, describe_needed_cluster_keys, verify_backup
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux

@@ -27,7 +27,8 @@ from api.host.backup.opening import (
 )
 from api.host.backup.remove import RunRemovalResult, remove_runs, runs_to_prune
 from api.host.backup.termination import interrupted_by_sigterm
-from api.host.backup.verified import (
+from api.host.backup.verify import report_damage, report_missing_backup, verify_run_content
+from api.host.backup.verify_metadata import (
     BackupContents,
     fetch_and_verify_metadata,
     format_run_time,
@@ -35,7 +36,6 @@ from api.host.backup.verified import (
     print_damage,
     report_lost_objects,
 )
-from api.host.backup.verify import report_damage, report_missing_backup, verify_run_content
 from api.host.session import run_with_admin
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError

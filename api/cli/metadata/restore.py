@@ -26,7 +26,7 @@ from api.client.endpoint import cluster_directory
 from api.client.progress import escape_for_terminal
 from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk, restore_metadata_backup
 from api.host.backup.opening import is_full_backup_destination
-from api.host.backup.verified import BackupContents, VerifiedAccessKey, print_lost_access_keys
+from api.host.backup.verify_metadata import BackupContents, VerifiedAccessKey, print_lost_access_keys
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from api.migration.minio.server.folders import folders_for_restore
@@ -44,7 +44,7 @@ from cluster.text import human_bytes, plural
 @click.command(short_help="Create a cluster from a full backup, or from a backup file.")
 @click.argument("file", metavar="BACKUP")
 @directory_argument(required=True)
-@click.argument("further", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
+@click.argument("additional_folders", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete)
 @click.option(
     "--server", is_flag=True, help="Restore into the folders of `trilith server`, and stop the cluster afterwards."
 )
@@ -85,7 +85,7 @@ from cluster.text import human_bytes, plural
 def restore(
     file: str,
     directory: str,
-    further: tuple[str, ...],
+    additional_folders: tuple[str, ...],
     server: bool,
     cluster_key_file: Path | None,
     credentials_file: Path | None,
@@ -108,7 +108,7 @@ def restore(
 
     A backup file contains only the metadata. After restoring it, add the old disks with `trilith backup adopt`.
     """
-    if further and not server:
+    if additional_folders and not server:
         raise click.UsageError("several folders need --server; otherwise give each disk by --disk")
     if server and (hosts_first or any(value not in (None, ()) and value is not False for value in options.values())):
         raise click.UsageError(
@@ -119,7 +119,7 @@ def restore(
         where = shlex.join((next(iter(expand_ranges(directory))), "--backup", file, "--from", file, *key))
         advice = f"To go back to it, stop the server and run: trilith recover {where}"
         raise click.UsageError(f"this backup has only the metadata. {advice}")
-    volumes = folders_for_restore((directory, *further)) if server else []
+    volumes = folders_for_restore((directory, *additional_folders)) if server else []
     first = cluster_directory(str(volumes[0]) if server else directory)
     require_utf8_path(folder := first.resolve())
     is_full = is_full_backup_destination(file)

@@ -12,8 +12,8 @@ from api.cli.minio_server.mc_aliases import McGroup, RemotePath, target_argument
 from api.operator.minio.admin.client import AdminClient
 from api.operator.minio.admin.encryption import decrypt, encrypt
 from cluster.errors import Refused, suppress_refused
+from cluster.input_files import read_bytes
 from cluster.text import decode_json
-from cluster.typed_files import read_bytes
 
 _LINE_MAX = 1024
 

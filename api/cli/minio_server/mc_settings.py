@@ -18,9 +18,9 @@ from api.core.access.policies.minio import as_list
 from api.migration.minio.server.buckets import ANONYMOUS_MODES, Statement, apply_anonymous_mode
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
+from cluster.input_files import read_bytes
 from cluster.limits import MIB
 from cluster.text import decode_json
-from cluster.typed_files import read_bytes
 
 _EVENTS = {"put": "s3:ObjectCreated:*", "delete": "s3:ObjectRemoved:*", "get": "s3:ObjectAccessed:*"}
 

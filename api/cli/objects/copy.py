@@ -11,7 +11,7 @@ from typing import Any, Literal
 
 import click
 
-from api.cli.kept_encryption import EncryptionPreserver
+from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.objects import (
     access_with_options,

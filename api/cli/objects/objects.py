@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from api.cli.kept_encryption import EncryptionPreserver
+from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import (
     SelectedCluster,
@@ -26,9 +26,9 @@ from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption_support
 from api.client.endpoint import Access, find_access
 from api.client.http import Client
+from api.client.name_collisions import NameCollisionGuard
 from api.client.progress import escape_for_terminal
 from api.client.removal import remove_objects
-from api.client.spellings import NameCollisionGuard
 from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused

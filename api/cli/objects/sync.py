@@ -25,7 +25,7 @@ from typing import Literal
 
 import click
 
-from api.cli.kept_encryption import EncryptionPreserver
+from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
 from api.cli.objects.objects import fetch_into_folder, files_below, list_downloadable_objects, require_objects_below
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
@@ -34,10 +34,10 @@ from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
 from api.client.endpoint import Access, find_access
 from api.client.http import Client
+from api.client.name_collisions import fold_case_and_unicode
 from api.client.names import Name
 from api.client.progress import ProgressMeter, escape_for_terminal
 from api.client.removal import remove_objects
-from api.client.spellings import fold_case_and_unicode
 from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.schema import ObjectEntry
 from cluster.errors import Refused

@@ -56,25 +56,25 @@ def set_certificate(chain: Path, key: Path, directory: str | None) -> None:
 @click.argument("names", metavar="[NAME]...", nargs=-1)
 @click.option(
     "--new-ca",
-    "new_authority",
+    "new_ca",
     cls=RenamedOption,
     old_name="--new-authority",
     is_flag=True,
     help="Also replace the cluster's CA. Clients must then trust the new CA.",
 )
 @dir_option("the cluster")
-def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) -> None:
+def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
     """Issue a new certificate from the cluster's own CA, valid for the current names and for each additional NAME or
     address."""
     config = load_cluster_config(directory)
     sharing, folder = ChangePublisher(config), _ensure_tls_folder(config)
     is_own = public.has_public_ca(folder)
-    if not is_own and _current_certificate_file(config) is not None and not (new_authority and names):
+    if not is_own and _current_certificate_file(config) is not None and not (new_ca and names):
         message = "the certificate was issued by an external CA: use `trilith certificate set`, or --new-ca NAME"
         raise Refused("NoAuthority", message)
     if not names and not is_own:
         raise click.UsageError("give a NAME for the certificate, such as s3.example.com")
-    if new_authority:
+    if new_ca:
         public.replace_ca_and_certificate(
             folder, [*(public.certificate_names(folder) if is_own else ()), *names], [own_host_address(config)]
         )
@@ -83,7 +83,7 @@ def renew(names: tuple[str, ...], new_authority: bool, directory: str | None) ->
         public.add_certificate_names(folder, names, [own_host_address(config)])
         public.extend_validity(folder)
     _distribute_certificate(config, sharing)
-    if new_authority:
+    if new_ca:
         print_message("Clients and edges that trust only the previous CA will fail at their next connection.")
         print_message("Give each edge a new token: `trilith edge remove NAME`, then `trilith edge add NAME`.")
 

@@ -20,8 +20,8 @@ from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config, toml_value
 from cluster.errors import Refused
 from cluster.limits import RENAMED_SETTINGS
+from cluster.local.redacted_settings import redact_settings
 from cluster.local.settings import change_settings, parse_shared_settings, setting_keys, setting_value
-from cluster.local.shown_settings import redact_settings
 
 _LISTED_KEYS_MAX = 3
 

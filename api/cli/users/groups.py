@@ -55,9 +55,9 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
 @click.argument("users", metavar="[USER]...", type=TEXT, nargs=-1)
 @permission_options
 @uses_object_port
-def add(name: str, users: tuple[str, ...], cluster: SelectedCluster, as_json: bool, **rights: Any) -> None:
+def add(name: str, users: tuple[str, ...], cluster: SelectedCluster, as_json: bool, **permission_options: Any) -> None:
     """Create the group NAME, with these users and permissions."""
-    document = _build_group_policy(cluster, **rights)
+    document = _build_group_policy(cluster, **permission_options)
     with IamClient(*cluster) as iam:
         iam.call("CreateGroup", GroupName=name)
         try:
@@ -95,13 +95,13 @@ def change(
     enabled: bool | None,
     cluster: SelectedCluster,
     as_json: bool,
-    **rights: Any,
+    **permission_options: Any,
 ) -> None:
     """Change the users of group NAME, or replace its permissions.
 
     Policies that were attached with `trilith policy attach` stay in force.
     """
-    document = _build_group_policy(cluster, **rights)
+    document = _build_group_policy(cluster, **permission_options)
     if not (document or added or removed) and enabled is None:
         raise click.UsageError(
             "nothing to change; give --add-user, --remove-user, --disabled, or --bucket and --permissions"

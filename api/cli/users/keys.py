@@ -34,8 +34,8 @@ from api.client.value_warnings import permissions_warning
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials
+from cluster.input_files import input_file_name, read_secret, read_text
 from cluster.local.key_files import replace_root_secret
-from cluster.typed_files import input_file_name, read_secret, read_text
 
 PERMISSIONS = ("read", "write", "delete", "list", "past", "snapshot", "import", "all")
 _PAIRING_HINT = "give one --permissions for all buckets, or one after each --bucket"
@@ -65,9 +65,9 @@ class BucketPermissionsCommand(click.Command):
         """Parse the arguments. Refuse several --bucket and several --permissions unless they alternate, because pairing
         them would be a guess."""
         given = self.make_parser(ctx).parse_args(list(args))[2]
-        names = [each.name for each in given if each.name in ("buckets", "rights")]
+        names = [each.name for each in given if each.name in ("buckets", "permissions")]
         is_mixed = any(first == second for first, second in pairwise(names))
-        if is_mixed and names.count("buckets") == names.count("rights") and not ctx.resilient_parsing:
+        if is_mixed and names.count("buckets") == names.count("permissions") and not ctx.resilient_parsing:
             raise click.UsageError(f"the order of --bucket and --permissions is ambiguous: {_PAIRING_HINT}", ctx)
         return super().parse_args(ctx, args)
 
@@ -77,7 +77,7 @@ def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option(
             "--permissions",
-            "rights",
+            "permissions",
             cls=RenamedOption,
             old_name="--rights",
             type=_PermissionsType(),

@@ -21,8 +21,8 @@ from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
+from cluster.input_files import read_required, read_secret, read_text
 from cluster.text import plural
-from cluster.typed_files import read_required, read_secret, read_text
 
 _POLL_S = 0.5
 

@@ -36,7 +36,7 @@ port is published."""
 )
 @click.option(
     "--revocable",
-    "withdrawable",
+    "revocable",
     cls=RenamedOption,
     old_name="--withdrawable",
     is_flag=True,
@@ -46,7 +46,7 @@ port is published."""
 @click.option("--list", "lists", is_flag=True, help="List your links and the public folders of BUCKET.")
 @click.option(
     "--revoke",
-    "withdraw",
+    "revoke_id",
     cls=RenamedOption,
     old_name="--withdraw",
     metavar="ID",
@@ -69,10 +69,10 @@ port is published."""
 def share(
     name: str,
     expires: int | None,
-    withdrawable: bool,
+    revocable: bool,
     put: bool,
     lists: bool,
-    withdraw: str | None,
+    revoke_id: str | None,
     public: bool,
     with_listing: bool,
     private: bool,
@@ -90,24 +90,24 @@ def share(
     trilith share photos --revoke ID           revoke one link
     trilith share photos/logos/ --public       readable without a link
     """
-    is_link = expires is not None or withdrawable or put or version is not None
-    if sum((is_link, lists, withdraw is not None, public, private)) > 1 or (with_listing and not public):
+    is_link = expires is not None or revocable or put or version is not None
+    if sum((is_link, lists, revoke_id is not None, public, private)) > 1 or (with_listing and not public):
         raise click.UsageError("give only one of --list, --revoke, --public, --private and the options of a link")
     target, lasts_s = replace(names.parse_name(name), version=version), 3600 if expires is None else expires
     is_folder, is_long = names.without_scheme(name).endswith("/"), not 0 < lasts_s <= EXPIRES_S_MAX
     if put and version is not None:
         raise click.UsageError("--put stores a new version; leave out --version-id")
-    if put and (is_long or withdrawable or not target.key):
+    if put and (is_long or revocable or not target.key):
         raise click.UsageError("a link for --put is for one key, works for at most 7d, and cannot be revoked")
-    if not (target.key or is_folder or lists or withdraw is not None or private):
+    if not (target.key or is_folder or lists or revoke_id is not None or private):
         raise click.UsageError(f"{name!r} has no key; write BUCKET/KEY, or {name}/ for the whole bucket")
     access, shown_endpoint = _find_access_and_link_endpoint(directory, endpoint)
     with Client(access) as client:
-        if withdraw is not None:
-            return stored_links.revoke_link(client, target.bucket, withdraw, as_json=as_json)
+        if revoke_id is not None:
+            return stored_links.revoke_link(client, target.bucket, revoke_id, as_json=as_json)
         if private:
             return public_folders.make_folder_private(client, target, as_json=as_json)
-        is_stored = not put and (is_folder or is_long or withdrawable)
+        is_stored = not put and (is_folder or is_long or revocable)
         if not (put or lists or public or is_stored):
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
 

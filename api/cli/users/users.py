@@ -53,7 +53,7 @@ def user() -> None:
 @new_key_options
 @click.option(
     "--no-permissions",
-    "no_rights",
+    "no_permissions",
     cls=RenamedOption,
     old_name="--no-rights",
     is_flag=True,
@@ -71,7 +71,7 @@ def user() -> None:
 @uses_operator_port
 def add(
     name: str,
-    no_rights: bool,
+    no_permissions: bool,
     canonical_id: str | None,
     display_name: str | None,
     email: str | None,
@@ -85,9 +85,9 @@ def add(
     account, in which the user may create buckets and has full access to them. As long as the user owns no bucket,
     `trilith user set`, `trilith group` and `trilith policy attach` can replace that account with other permissions.
     """
-    if no_rights and (options["buckets"] or options["rights"]):
+    if no_permissions and (options["buckets"] or options["permissions"]):
         raise click.UsageError("--no-permissions cannot be combined with --bucket and --permissions")
-    body = key_body(**options) | ({"own_account": False} if no_rights else {})
+    body = key_body(**options) | ({"own_account": False} if no_permissions else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
     made = post_json(cluster.operator(), "/users", body)
@@ -103,7 +103,7 @@ def add(
 def change(
     name: str,
     buckets: tuple[str, ...],
-    rights: tuple[list[str], ...],
+    permissions: tuple[list[str], ...],
     quota: int | None,
     quota_objects: int | None,
     limit_requests: int | None,
@@ -117,7 +117,7 @@ def change(
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
     of the user.
     """
-    body, limits = permissions_body(buckets, rights), quota_body(quota, quota_objects)
+    body, limits = permissions_body(buckets, permissions), quota_body(quota, quota_objects)
     rates = rate_limits_body(limit_requests, limit_bytes)
     if bool(body) == bool(limits or rates):
         raise click.UsageError("give either --bucket and --permissions, or --quota, --quota-objects or a rate limit")

@@ -34,7 +34,7 @@ class AdminAuthorizer:
                     call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
                 )
                 call.update_principal(principal)
-                if call.authority.is_unchanged(self._meta, revision):
+                if call.authorization.is_unchanged(self._meta, revision):
                     break
             call.notes.decision = decision = self._decide(principal, action, context)
             if not decision.allowed:
@@ -46,7 +46,7 @@ class AdminAuthorizer:
         elif call.principal.kind == "anonymous" or not action:
             raise access_denied_error(call.principal, "manage the cluster")
         else:
-            call.authority.add_decision(self._meta, decide, await decide(call))
+            call.authorization.add_decision(self._meta, decide, await decide(call))
         call.administers = True
 
     def allowed_actions(self, principal: Principal, context: Context) -> list[str]:

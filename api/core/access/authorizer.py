@@ -144,7 +144,7 @@ class Authorizer:
         check = Check(action, bucket, key, context, version, new, upload, is_folder=is_folder)
         call.context = context
         decide_for = partial(self._authorize_check, check)
-        call.authority.add_decision(self._meta, decide_for, await decide_for(call))
+        call.authorization.add_decision(self._meta, decide_for, await decide_for(call))
         for row in call.rows.values():
             if (
                 row.rates
@@ -163,7 +163,7 @@ class Authorizer:
                 return await self._authorize_check(check, call)
             except Refused as error:
                 # The permission was granted only from stale cached rules.
-                if error.code in _DENIALS and not call.authority.confirmed:
+                if error.code in _DENIALS and not call.authorization.confirmed:
                     raise Unavailable(
                         "AccessChanged", f"the permission {action} has just been revoked; try again"
                     ) from None
@@ -175,7 +175,7 @@ class Authorizer:
             if error.code not in _DENIALS:
                 raise
             return False
-        call.authority.add_decision(self._meta, decide_again, revision)
+        call.authorization.add_decision(self._meta, decide_again, revision)
         return True
 
     async def allows_on_prefix(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
@@ -194,9 +194,9 @@ class Authorizer:
         call's last read."""
         name = await self._aliases.bucket_of(bucket, call)
         caller, known = await self._consistent_rules(name, call)
-        aside, verdicts = replace(call, authority=AuthorizationState()), []
+        aside, verdicts = replace(call, authorization=AuthorizationState()), []
         for check, version in listed:
-            aside.authority.record_version(ObjectName(bucket, check.key, check.version), version)
+            aside.authorization.record_version(ObjectName(bucket, check.key, check.version), version)
             resolved = check if name == bucket else replace(check, bucket=name, alias=bucket)
             verdicts.append((await self._evaluate_rules(caller, resolved, aside, known)).allowed)
             if len(verdicts) % _DECISIONS_PER_YIELD == 0:
@@ -213,7 +213,7 @@ class Authorizer:
         needs another query.
         """
         caller = (await self._current_principal(call, fresh=False)).caller
-        aside, verdicts = replace(call, authority=AuthorizationState(), bucket_tags={}), []
+        aside, verdicts = replace(call, authorization=AuthorizationState(), bucket_tags={}), []
         policies = [attached.policy for attached in caller.identity_policies]
         allowing = [
             [one for policy in policies for one in policy.statements_allowing(action)] for action, _ in requested
@@ -253,7 +253,7 @@ class Authorizer:
                 await self._current_principal(call, fresh=False),
                 await self._get_bucket_rules(bucket, call, fresh=False),
             )
-            if call.authority.is_unchanged(self._meta, revision):
+            if call.authorization.is_unchanged(self._meta, revision):
                 call.check_same_bucket(known.row)
                 return principal.caller, known
 
@@ -294,7 +294,7 @@ class Authorizer:
             principal = await self._current_principal(call, fresh=fresh and not bucket)
             if _may_perform_any(actions, principal.caller, rules):
                 return
-            if fresh and call.authority.is_unchanged(self._meta, revision):
+            if fresh and call.authorization.is_unchanged(self._meta, revision):
                 call.notes.record_denial(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
                 raise access_denied_error(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
@@ -347,7 +347,7 @@ class Authorizer:
 
         revision = self._meta.access_revision
         known = await self._validate_rules(bucket, call, accept)
-        call.authority.add_decision(self._meta, accept_again, max(revision, known.revision))
+        call.authorization.add_decision(self._meta, accept_again, max(revision, known.revision))
         return known.rules
 
     async def _validate_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _CachedBucket:
@@ -385,7 +385,7 @@ class Authorizer:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # a missing bucket needs no protection, and the operation itself reports the error
                 raise
-            if not call.authority.is_unchanged(self._meta, revision):
+            if not call.authorization.is_unchanged(self._meta, revision):
                 continue  # the rules changed during the decision and may be inconsistent, so decide again
             if decision.allowed or fresh:
                 call.notes.record_decision(check.action, arn, decision, allowed=decision.allowed)
@@ -474,7 +474,7 @@ class Authorizer:
                 return await self._decide_for_snapshot_object(caller, check, call, known, facts, needs_tags=needs_tags)
             elif needs_tags or known.rules.needs_object(check.action):
                 named = ObjectName(check.bucket, check.key, check.version)
-                version = await call.authority.depend_on_object(named, partial(self._read_version, named, call))
+                version = await call.authorization.depend_on_object(named, partial(self._read_version, named, call))
                 if version is not None:
                     stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
                     facts |= tag_keys("s3:existingobjecttag", version.tags)
@@ -525,7 +525,7 @@ class Authorizer:
         applies if it matches the latest tags of that version.
         """
         name = ObjectName(check.alias, check.key, check.version)
-        version = call.authority.last_read_version(name) or await self._read_version(name, call)
+        version = call.authorization.last_read_version(name) or await self._read_version(name, call)
         if version is None:
             return decide(caller, check.action, check.arn, facts, known.rules)
         acl = tuple(grant for grant in version.acl or () if grant.grantee == known.row.owner)
@@ -590,7 +590,7 @@ class Authorizer:
         """Return the cached rules of a bucket, or None if they are missing or stale. In both cases, record that the
         call depends on this bucket's rules."""
         subject = bucket_subject(name)
-        call.authority.subjects.add(subject)
+        call.authorization.subjects.add(subject)
         known = self._buckets.get(name)
         if known is None or not known.revision:
             return None

@@ -47,7 +47,7 @@ class Call(msgspec.Struct):
 
     `admitted` maps the name of each bucket that the call was authorized for to its id. If a name later belongs to a
     different bucket, reads and commands are refused as if the bucket were missing. `owners` maps each bucket to the
-    account that owns what the call writes there. `authority` holds the authorization decisions, and `notes` holds the
+    account that owns what the call writes there. `authorization` holds the authorization decisions, and `notes` holds the
     fields for the logs.
 
     The deadline limits the wait for one read or commit, not their number. So each completed read or commit extends the
@@ -68,7 +68,7 @@ class Call(msgspec.Struct):
     owners: dict[str, str] = {}
     acl_owner: str = ""
     """The owner of the new object if the request specifies an ACL for it. It overrides `owners`."""
-    authority: "AuthorizationState[Call]" = msgspec.field(default_factory=AuthorizationState)
+    authorization: "AuthorizationState[Call]" = msgspec.field(default_factory=AuthorizationState)
     notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = {}
@@ -125,9 +125,9 @@ class Call(msgspec.Struct):
         From then on, the call is tied to its current buckets. Raises Refused if the call is not allowed any more, and
         Unavailable.
         """
-        if self.authority.is_outdated():
-            await self.authority.reauthorize(self)
-        self.authority.confirmed = True
+        if self.authorization.is_outdated():
+            await self.authorization.reauthorize(self)
+        self.authorization.confirmed = True
         self.seen.update(self.admitted.values())
 
     def update_principal(self, principal: Principal) -> None:
@@ -136,7 +136,7 @@ class Call(msgspec.Struct):
         Raises Unavailable (AccessChanged) if the access key has passed to another user or account, because the request
         may have been prepared for the previous user.
         """
-        self.authority.subjects.update(principal.subjects)
+        self.authorization.subjects.update(principal.subjects)
         if principal is not (previous := self.principal):
             self.principal = principal
             is_same_user = previous.identity is None or previous.identity.incarnation == principal.caller.incarnation

@@ -165,7 +165,7 @@ class StripeSources:
 
         Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached) if the retry fails too.
         """
-        if await attempt(patient=False):
+        if await attempt(without_timeout=False):
             return
         self._faults.clear()
         try:
@@ -177,7 +177,7 @@ class StripeSources:
             if error.code == "ObjectGone":
                 raise
             self._faults.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
-        if not await attempt(patient=True):
+        if not await attempt(without_timeout=True):
             text = f"fewer than {self.stripe.scheme.k} fragments of chunk {self.stripe.chunk_id.hex()} could be read"
             raise unreadable_chunk_error(self.stripe.chunk_id, text, self._faults, self._context)
 

@@ -206,17 +206,17 @@ class KeyService:
         try:
             known, revision = await self._decide(use, call)
         except Refused:
-            if not call.authority.confirmed:  # the key name may have come from the cached row of a deleted bucket
+            if not call.authorization.confirmed:  # the key name may have come from the cached row of a deleted bucket
                 await call.confirm_authorization()
             raise
-        call.authority.add_decision(self._meta, decide_again, revision)
+        call.authorization.add_decision(self._meta, decide_again, revision)
         return known
 
     async def _decide(self, use: NamedKeyUse, call: Call) -> tuple[_CachedNamedKey, int]:
         """Authorize a use of a named key, and return the key and the access revision of the decision. The key is always
         read again before a denial."""
         subject = named_key_subject(use.name)
-        call.authority.subjects.add(subject)
+        call.authorization.subjects.add(subject)
         is_fresh = False
         while True:
             revision, known = self._meta.access_revision, self._known.get(use.name)
@@ -233,7 +233,7 @@ class KeyService:
                     raise
                 is_fresh = True
                 continue
-            if call.authority.is_unchanged(self._meta, revision):
+            if call.authorization.is_unchanged(self._meta, revision):
                 return known, revision
 
     async def _check_use(self, use: NamedKeyUse, key: NamedKey, call: Call, *, is_final: bool) -> None:
@@ -243,7 +243,7 @@ class KeyService:
                 principal = await self._keyring.refresh_principal(
                     principal, deadline=call.deadline, trace_id=call.trace_id
                 )
-                call.authority.subjects.update(principal.subjects)
+                call.authorization.subjects.update(principal.subjects)
             decision = decide_key_use(principal.caller, use, key, arn, call.context, self._root)
             if not decision.allowed:
                 if is_final:

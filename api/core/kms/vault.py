@@ -21,8 +21,8 @@ from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.outbound.http import ExternalHttpClient
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import UNDECODABLE, Refused, Unavailable
+from cluster.input_files import read_secret
 from cluster.ports import is_loopback
-from cluster.typed_files import read_secret
 from metaraft.protocol.named_keys import VaultKey
 
 CALL_TIMEOUT_S = 5.0

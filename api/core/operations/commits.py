@@ -31,7 +31,7 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
         _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
-        call.authority.record_version(ObjectName(query.bucket, query.key, query.which), found.version)
+        call.authorization.record_version(ObjectName(query.bucket, query.key, query.which), found.version)
     await call.confirm_authorization()
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
         call.check_same_bucket(bucket)
@@ -44,14 +44,14 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
     The commit only takes effect if the caller is still authorized and the call's buckets were not replaced. Raises the
     errors of the metadata client.
     """
-    while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
+    while (done := await maybe_commit(meta, command, call, key, call.authorization.objects)) is None:
         rows, owners = dict(call.rows), dict(call.owners)
-        call.authority.forget_objects()
-        await call.authority.reauthorize(call)
+        call.authorization.forget_objects()
+        await call.authorization.reauthorize(call)
         for name, old in rows.items():
             if call.rows[name].owner != old.owner:
                 raise bucket_replaced_error(name)
-        if call.owners != owners and not call.authority.confirmed:
+        if call.owners != owners and not call.authorization.confirmed:
             raise Unavailable("AccessChanged", "the object ownership setting of the bucket has just changed; try again")
     return done
 
@@ -64,7 +64,7 @@ async def maybe_commit[R](
     Returns None if the call must be authorized again, because its access rules or one of the `objects` have changed. In
     that case, this process has already fetched the change.
     """
-    authorization, began = call.authority, trio.current_time()
+    authorization, began = call.authorization, trio.current_time()
     try:
         done = await meta.commit(
             command,

@@ -1,8 +1,8 @@
 """Answers public reads from cached responses, as a shared cache (RFC 9111) with stale-if-error (RFC 5861).
 
-The origin marks the responses that may be cached (`api.core.access.sharing`). A cached response is used only if all its
-data is cached. While the edge receives no evictions from the origin, a cached response is used only in place of an
-error.
+The origin marks the responses that may be cached (`api.core.access.cache_headers`). A cached response is used only if
+all its data is cached. While the edge receives no evictions from the origin, a cached response is used only in place of
+an error.
 
 The `EvictionFollower` receives the origin's evictions through a long poll, and tracks whether the cached responses are
 current.
@@ -17,7 +17,7 @@ import trio
 
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder, OriginAnswer
-from api.edge.public.cached import CachedResponse, CachedResponses, estimate_memory_bytes
+from api.edge.public.response_cache import CachedResponse, CachedResponses, estimate_memory_bytes
 from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.calls import EVICTIONS, Evictions

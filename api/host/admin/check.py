@@ -21,8 +21,8 @@ from api.operator.admin.check.comparison import AffectedObject, Comparison, Repo
 from api.operator.admin.check.lost import DeletionPlan, apply_deletion
 from api.operator.admin.check.mirrors import check_mirrors
 from api.operator.admin.check.object_keys import verify_object_keys
-from api.operator.admin.check.reading import Verification
 from api.operator.admin.check.text import Notice, describe_report, object_display_name
+from api.operator.admin.check.verification import Verification
 from api.operator.admin.schema import CheckRequest
 from api.runtime.http.timestamps import iso_time_in_seconds
 from api.steward.cluster_keys import ReloadingSealer

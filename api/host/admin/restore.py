@@ -23,9 +23,10 @@ from api.host.background import start_detached, stop_cluster, wait_until
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
+from api.host.backup.metadata_rows import bucket_erasure_codings, open_backup_rows
 from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch
-from api.host.backup.saved import bucket_erasure_codings, open_backup_rows
-from api.host.backup.verified import (
+from api.host.backup.verify import verify_run_content
+from api.host.backup.verify_metadata import (
     BackupContents,
     check_named_keys,
     fetch_and_verify_metadata,
@@ -35,7 +36,6 @@ from api.host.backup.verified import (
     report_lost_objects,
     verify_backup,
 )
-from api.host.backup.verify import verify_run_content
 from api.host.foreground import READY_TIMEOUT_S
 from api.host.recovery.steps import adopt_disk
 from api.host.session import run_with_admin

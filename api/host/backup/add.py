@@ -30,6 +30,7 @@ from api.host.backup.catalog import Catalog, group_into_packs, pack_name
 from api.host.backup.connection import Connection, connect
 from api.host.backup.destination import Destination, RunManifest, new_run_name
 from api.host.backup.locks import Lock
+from api.host.backup.metadata_rows import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.mounts import record_backup_mount, require_mounted_drive
 from api.host.backup.opening import (
     TARGET_PREFIX,
@@ -41,7 +42,6 @@ from api.host.backup.opening import (
 )
 from api.host.backup.remove import RunRemovalResult, remove_runs, runs_to_prune
 from api.host.backup.repair import BackupScrubber
-from api.host.backup.saved import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.stores import BucketStore
 from api.host.backup.streams import SortedRecords, map_in_threads, pack_concurrency
 from api.host.backup.verify import report_damage

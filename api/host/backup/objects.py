@@ -24,7 +24,7 @@ from api.host.backup.catalog import Catalog, ChunkContent, IndexEntry
 from api.host.backup.connection import enter_in_background_loop
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fetched_rows import LazyBackupReader
-from api.host.backup.saved import LISTED_OBJECTS_MAX
+from api.host.backup.metadata_rows import LISTED_OBJECTS_MAX
 from api.host.backup.streams import map_in_threads, pack_concurrency
 from api.operator.admin.schema import Extracted, SavedObject, Unextracted
 from api.runtime.http.timestamps import iso_time

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from api.host.backup.catalog import Catalog, pack_name
 from api.host.backup.destination import Destination, LostContent, RunManifest
-from api.host.backup.saved import find_lost_objects, open_backup_rows, referenced_chunks
+from api.host.backup.metadata_rows import find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.streams import SortedRecords
 from cluster.errors import UNDECODABLE, Corrupt, Refused, suppress_refused
 from cluster.limits import MIB

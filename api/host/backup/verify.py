@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from api.host.backup.catalog import Catalog, pack_name
 from api.host.backup.connection import connect
 from api.host.backup.destination import Destination, LostContent, RunManifest
+from api.host.backup.metadata_rows import LISTED_OBJECTS_MAX, find_lost_objects, open_backup_rows
 from api.host.backup.repair import BackupScrubber, store_damage_report
-from api.host.backup.saved import LISTED_OBJECTS_MAX, find_lost_objects, open_backup_rows
 from api.host.backup.streams import SortedRecords
 from api.steward.backups import host_name
 from cluster.config import Config

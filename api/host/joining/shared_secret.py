@@ -19,8 +19,8 @@ from cryptography.x509.oid import NameOID
 from api.host.joining.exchange import fingerprint
 from api.host.joining.protocol import SECRET_BYTES, JoinToken
 from cluster.errors import Refused
+from cluster.input_files import read_text
 from cluster.ports import INVITATION_PORT
-from cluster.typed_files import read_text
 
 SECRET_LENGTH_MIN = 32
 """The minimum length of a secret, in characters."""

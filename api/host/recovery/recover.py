@@ -23,7 +23,7 @@ from api.host.backup.opening import (
     is_full_backup_destination,
     open_destination,
 )
-from api.host.backup.verified import BackupContents, check_named_keys, verify_backup
+from api.host.backup.verify_metadata import BackupContents, check_named_keys, verify_backup
 from api.host.owner import prepare_folder
 from api.host.recovery import steps
 from api.host.recovery.losses import LOSSES_FILE, Losses, rebuild_newest_state

@@ -13,7 +13,7 @@ from api.core.data.nodes import Nodes
 from api.core.data.worker_reports import publish_workers, read_workers
 from api.operator.alerts.ledger import AlertChanges, AlertLedger, PublishedAlerts, SentAlert
 from api.operator.alerts.webhook import post_alert
-from api.operator.kept_file import BestEffortJsonFile
+from api.operator.best_effort_file import BestEffortJsonFile
 from api.operator.schema import StatusFacts
 from api.operator.status.report import STARTING_S
 from cluster.config import Config

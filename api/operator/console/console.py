@@ -19,7 +19,7 @@ from werkzeug import datastructures
 
 from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart_response
 from api.operator.console.files import file_response
-from api.operator.console.gate import ApiGateway
+from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
 from api.operator.console.links import Links
 from api.operator.console.passwords import PasswordSignIn

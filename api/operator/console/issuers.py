@@ -45,11 +45,11 @@ from api.protocols.iam.sts.web_identity import (
 from api.protocols.rest.bodies import json_response, read_json
 from api.runtime.http.messages import Request, Response
 from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.input_files import read_secret
 from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
-from cluster.typed_files import read_secret
 
 if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import TokenIdentity

@@ -16,8 +16,8 @@ from api.protocols.rest.bodies import read_json
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import Refused
+from cluster.input_files import BYTES_MAX
 from cluster.sealing import Sealer
-from cluster.typed_files import BYTES_MAX
 from metaraft.protocol.client import AccessMetadata
 
 

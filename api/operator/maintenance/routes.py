@@ -177,7 +177,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
 async def _authorize_again(admin: Admin, call: Call) -> None:
     """Authorize the request again, because its permission may have been revoked during the upload or the planning."""
     call.deadline = admin.meta.deadline()
-    await call.authority.reauthorize(call)
+    await call.authorization.reauthorize(call)
 
 
 def _remaining_manual_steps(facts: StatusFacts, name: str) -> tuple[str, ...]:

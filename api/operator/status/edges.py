@@ -1,7 +1,7 @@
 """The status section for edge caches, based on their latest reports."""
 
 from api.operator.status.report import STALLED_S, Report, Survey
-from api.protocols.origin.facts import describe_edges
+from api.protocols.origin.edge_status import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeFacts
 from api.runtime.http.counters import MetricDefinition

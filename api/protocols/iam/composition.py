@@ -6,13 +6,13 @@ from collections.abc import Callable
 from api.core.access.keyring import Keyring
 from api.protocols.iam.dialect import IamDialect
 from api.protocols.iam.entities import (
-    absent,
     access_keys,
     account,
     identity_policies,
     instance_profiles,
     policies,
     roles,
+    unsupported,
     users,
 )
 from api.protocols.iam.entities.providers import ProviderHandlers
@@ -47,7 +47,17 @@ def compose_iam(
     """
     services = IamServices(meta, keyring, sealer, IamAuthorizer(meta, keyring, like_minio=like_minio), now, region)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
-    tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
+    tables = (
+        users,
+        access_keys,
+        roles,
+        identity_policies,
+        policies,
+        instance_profiles,
+        account,
+        unsupported,
+        credentials,
+    )
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
     operations |= {} if ldap is None else ldap.operations()
     return IamDialect(services, {**operations, **assumption.operations(), **ProviderHandlers(issuers).operations()})

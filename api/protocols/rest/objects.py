@@ -3,8 +3,8 @@
 from functools import partial
 
 from api.core.access.authorizer import Authorizer
+from api.core.access.cache_headers import HEADERS_REPEATED_IN_304, with_cache_headers
 from api.core.access.locks import may_bypass_governance, may_read_entire_lock, visible_lock
-from api.core.access.sharing import HEADERS_REPEATED_IN_304, with_cache_headers
 from api.core.encryption.headers import (
     SOURCE_CUSTOMER,
     encryption_headers,

@@ -251,7 +251,7 @@ class S3Dialect:
             if operation.method in ("GET", "HEAD") and not (shows_missing or like_minio):
                 await self._components.authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
-        if not call.authority.confirmed:
+        if not call.authorization.confirmed:
             # Any metadata read confirms that the cached access rules were current.
             await self._components.buckets.count_writable_disks(call)
         return response

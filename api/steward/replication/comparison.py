@@ -12,8 +12,8 @@ from api.client.s3_writes import lock_from_headers, unexpired_lock
 from api.core.encryption.headers import ALGORITHMS, SSE
 from api.protocols.s3.formats.headers import METADATA
 from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
-from api.steward.replication.abilities import is_unsupported
 from api.steward.replication.description import ORIGIN_METADATA_HEADER
+from api.steward.replication.feature_trials import is_unsupported
 from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock

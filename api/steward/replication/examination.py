@@ -11,8 +11,8 @@ from api.client.s3 import s3_path, server_reason_of
 from api.core.events.notifications.schema import UNVERSIONED_TARGET_WARNING, Ability, StoreProbeResult
 from api.core.events.senders import Destination
 from api.core.events.targets import unseal_destination
-from api.steward.replication import abilities
-from api.steward.replication.abilities import TRIAL_NAME, UNUSUAL_KEY_PATTERNS
+from api.steward.replication import feature_trials
+from api.steward.replication.feature_trials import TRIAL_NAME, UNUSUAL_KEY_PATTERNS
 from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.sealing import Sealer
@@ -40,14 +40,14 @@ async def examine_target(
     Raises Refused or Unavailable if the target cannot be written to.
     """
     route = route or ReplicationRoute(target.name)
-    key, found, warnings = abilities.trial_key_for(route.prefix), dict[str, Ability](), list[str]()
+    key, found, warnings = feature_trials.trial_key_for(route.prefix), dict[str, Ability](), list[str]()
     with closing(RemoteTarget(target, destination)) as remote, trio.move_on_after(limit_s):
         await remote.probe()
         warnings += filter(None, [await _versioning_warning(remote)])
         if remote.is_trilith and not remote.keeps_originals:
             warnings.append(f"replicas get new version ids and dates at the target, because {remote.why_no_originals}")
         try:
-            async with abilities.trial_upload(remote, key, {}):
+            async with feature_trials.trial_upload(remote, key, {}):
                 found["write"] = Ability("write", True)
         except Refused as error:
             raise Refused("BadTarget", f"the target refuses an upload of {key!r}: {server_reason_of(error)}") from error
@@ -81,7 +81,7 @@ async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Rep
     ]
     for one in lacking:
         if is_needed.get(one.name):
-            raise abilities.loss_not_allowed_error(target, _LOSS_BY_FEATURE[one.name], one.note)
+            raise feature_trials.loss_not_allowed_error(target, _LOSS_BY_FEATURE[one.name], one.note)
     names = ", ".join(one.name for one in lacking if one.name not in ("lock", "conditions"))
     lacks = (
         f"the target {target.name} does not support {names}, so versions that need these fail to replicate; "
@@ -94,11 +94,11 @@ async def _run_all_trials(remote: RemoteTarget, key: str, kms_key: str, found: d
     """Run all trials concurrently. Each result goes into `found` immediately, so that a cancellation keeps the finished
     ones."""
     trials: dict[str, Callable[[RemoteTarget, str], Awaitable[str | None]]] = {
-        "parts": abilities.why_multipart_unsupported,
-        "tags": abilities.why_tags_unsupported,
-        "SSE-S3": partial(abilities.why_encryption_unsupported, mode="s3", kms_key=""),
-        "SSE-KMS": partial(abilities.why_encryption_unsupported, mode="kms", kms_key=kms_key),
-        "lock": abilities.why_lock_unsupported,
+        "parts": feature_trials.why_multipart_unsupported,
+        "tags": feature_trials.why_tags_unsupported,
+        "SSE-S3": partial(feature_trials.why_encryption_unsupported, mode="s3", kms_key=""),
+        "SSE-KMS": partial(feature_trials.why_encryption_unsupported, mode="kms", kms_key=kms_key),
+        "lock": feature_trials.why_lock_unsupported,
         "conditions": _why_conditions_unsupported,
         "odd keys": _why_unusual_keys_unsupported,
     }
@@ -124,8 +124,8 @@ async def _why_conditions_unsupported(remote: RemoteTarget, key: str) -> str | N
 
     MinIO, for example, enforces a condition only on an object that exists.
     """
-    error = await abilities.try_put_with_wrong_md5(remote, key, {"if-match": f'"{TRIAL_NAME}"'})
-    if error is not None and abilities.is_unsupported(error):
+    error = await feature_trials.try_put_with_wrong_md5(remote, key, {"if-match": f'"{TRIAL_NAME}"'})
+    if error is not None and feature_trials.is_unsupported(error):
         return f"the store refuses the request: {server_reason_of(error)}"
     return "" if remote.is_trilith or (error is not None and http_status_of(error) in ("404", "412")) else None
 
@@ -133,7 +133,9 @@ async def _why_conditions_unsupported(remote: RemoteTarget, key: str) -> str | N
 async def _why_unusual_keys_unsupported(remote: RemoteTarget, key: str) -> str:
     oddities = () if remote.is_trilith else UNUSUAL_KEY_PATTERNS
     lacking = [
-        one for one in oddities if await abilities.run_cached_trial(abilities.why_key_unsupported, remote, key, one)
+        one
+        for one in oddities
+        if await feature_trials.run_cached_trial(feature_trials.why_key_unsupported, remote, key, one)
     ]
     return f"the store changes or refuses a key with {', '.join(lacking)}" if lacking else ""
 

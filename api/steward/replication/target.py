@@ -116,7 +116,8 @@ class _Pipe:
 
 @dataclass(slots=True)
 class CachedTrial:
-    """The cached result of a feature trial (`api.steward.replication.abilities`), which expires at the time `until`."""
+    """The cached result of a feature trial (`api.steward.replication.feature_trials`), which expires at the time
+    `until`."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
     lack: str = ""

@@ -23,7 +23,9 @@ from api.core.access.call import Call
 from api.core.operations.object_reads import ObjectReads
 from api.protocols.s3.formats.replication import REPLICA, format_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID
-from api.steward.replication.abilities import (
+from api.steward.replication.comparison import changed_headers, find_differences, lock_satisfies, read_replica_tags
+from api.steward.replication.description import ORIGIN_METADATA_HEADER, simple_metadata_shape
+from api.steward.replication.feature_trials import (
     check_key_supported,
     enforces_if_none_match,
     loss_not_allowed_error,
@@ -31,8 +33,6 @@ from api.steward.replication.abilities import (
     why_lock_unsupported,
     why_tags_unsupported,
 )
-from api.steward.replication.comparison import changed_headers, find_differences, lock_satisfies, read_replica_tags
-from api.steward.replication.description import ORIGIN_METADATA_HEADER, simple_metadata_shape
 from api.steward.replication.replica import Replica, reported_revision, version_id_from_headers
 from api.steward.replication.target import RemoteTarget
 from api.steward.replication.writer import ReplicaWriter

@@ -20,8 +20,8 @@ from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from api.runtime.http.ranges import Span
 from api.runtime.http.version_ids import version_id_of
 from api.runtime.workers.throttle import BandwidthLimiter
-from api.steward.replication.abilities import check_key_supported
 from api.steward.replication.comparison import find_differences
+from api.steward.replication.feature_trials import check_key_supported
 from api.steward.replication.replica import Replica, version_id_from_headers
 from api.steward.replication.source import SourceCluster
 from api.steward.replication.target import RemoteTarget

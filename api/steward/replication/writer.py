@@ -38,8 +38,7 @@ from api.protocols.s3.protocol.checksums import checksum_elements, checksum_head
 from api.runtime.http.digests import Digester
 from api.runtime.http.storage_classes import storage_class_headers
 from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
-from api.steward.replication import abilities
-from api.steward.replication.abilities import is_unsupported, target_preserves
+from api.steward.replication import feature_trials
 from api.steward.replication.description import (
     ORIGIN_METADATA_HEADER,
     Piece,
@@ -49,6 +48,7 @@ from api.steward.replication.description import (
     replica_request_headers,
     upload_pieces,
 )
+from api.steward.replication.feature_trials import is_unsupported, target_preserves
 from api.steward.replication.replica import Replica, reported_revision
 from api.steward.replication.target import RemoteTarget, check_id_length
 from cluster.errors import Refused, TrilithError, suppress_refused
@@ -157,20 +157,20 @@ class ReplicaWriter:
         async def can_encrypt(mode: EncryptionMode) -> bool:
             kms_key = self.route.kms_key if mode == "kms" else ""
             return await target_preserves(
-                "encryption", abilities.why_encryption_unsupported, remote, key, mode, kms_key
+                "encryption", feature_trials.why_encryption_unsupported, remote, key, mode, kms_key
             )
 
         own = version.encryption
         if own is not None and not await can_encrypt(own.mode):
             weaker = replace(own, mode="s3", context={})
             version = replace(version, encryption=weaker if await can_encrypt("s3") else None)
-        if version.tags and not await target_preserves("tags", abilities.why_tags_unsupported, remote, key):
+        if version.tags and not await target_preserves("tags", feature_trials.why_tags_unsupported, remote, key):
             version = replace(version, tags={})
         is_locked = version.lock is not None and unexpired_lock(version.lock, time.time() * 1000) != Lock()
-        if is_locked and not await target_preserves("lock", abilities.why_lock_unsupported, remote, key):
+        if is_locked and not await target_preserves("lock", feature_trials.why_lock_unsupported, remote, key):
             version = replace(version, lock=None)
         if REDIRECT in version.headers and not await target_preserves(
-            "headers", abilities.why_redirect_unsupported, remote, key
+            "headers", feature_trials.why_redirect_unsupported, remote, key
         ):
             version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
         return version
@@ -228,11 +228,13 @@ class ReplicaWriter:
         trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
         if algorithm is not None:
             digester = Digester([algorithm])
-            digester.update(abilities.TRIAL_BODY)
+            digester.update(feature_trials.TRIAL_BODY)
             checksums = {algorithm: Checksum(digester.digests().values[algorithm])}
             trials += [(algorithm, header) for header in checksum_headers(checksums, with_type=False)]
         for feature, header in trials:
-            if await abilities.run_cached_trial(abilities.why_header_unsupported, self.remote, self.key, *header):
+            if await feature_trials.run_cached_trial(
+                feature_trials.why_header_unsupported, self.remote, self.key, *header
+            ):
                 self.remote.unsupported_features.add(feature)
 
     async def _put_piece(

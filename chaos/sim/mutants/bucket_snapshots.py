@@ -101,7 +101,7 @@ def _(original: Any, rows: Any, bucket: Any, time_ms: int, *rest: Any) -> Any:
     return earlier if isinstance(earlier, int) else original(rows, bucket, time_ms, *rest)
 
 
-@_snapshot_mutant("forgets previous tags", objects, "preserve_attributes", _EXACT)
+@_snapshot_mutant("forgets former tags", objects, "preserve_attributes", _EXACT)
 def _(*_: Any) -> None:
     """tags that are set later also appear in older snapshots"""
 

@@ -67,7 +67,7 @@ def _(_original: Any, one: Any, command: Any) -> Any:
     return one.holder == command.holder
 
 
-@_slice_mutant("accepts an expired share", slices, "_epoch_has_slices", _EPOCH)
+@_slice_mutant("accepts a former share", slices, "_epoch_has_slices", _EPOCH)
 def _(_original: Any, _counters: Any, epoch: int) -> bool:
     """a steward's commands are applied although its share of the slices has expired"""
     return epoch > LEASE_EPOCH_MAX

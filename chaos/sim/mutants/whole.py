@@ -11,7 +11,7 @@ from unittest.mock import patch
 from api.core.data.replica_reader import Sink
 from api.core.data.stripe_reader import StripeReader
 from api.core.data.stripe_sources import DecodingWindow
-from api.host.backup import saved, stores
+from api.host.backup import metadata_rows, stores
 from api.host.folders import forks
 from api.host.joining import newcomer
 from api.steward.orphans import OrphanSweep
@@ -219,14 +219,16 @@ def _(original: Any, self: MirrorWriter, commit: int) -> Any:
     self._effect = classify_entry(self._pending[-1].data)
 
 
-@_whole_product_mutant("backs up only the first scheme", saved, "chunk_schemes", "backups", "four-drives coded backup")
+@_whole_product_mutant(
+    "backs up only the first scheme", metadata_rows, "chunk_schemes", "backups", "four-drives coded backup"
+)
 def _(original: Any, *arguments: Any) -> Any:
     """a backup saves only the chunks of one storage scheme, and reports no loss"""
     return list(original(*arguments))[:1]
 
 
 @_whole_product_mutant(
-    "mistakes a healthy chunk for an under-replicated one",
+    "takes a whole chunk for a short one",
     OrphanSweep,
     "_under_replicated_chunks",
     "garbage",

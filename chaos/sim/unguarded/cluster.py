@@ -80,7 +80,7 @@ class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
         super().__init__(Node(process.member.slot), others, conf, transport=self.connections)
         self.values: tuple[int, ...] = ()
 
-    @library.replicated_schemes  # type: ignore[untyped-decorator]
+    @library.replicated  # type: ignore[untyped-decorator]
     def put(self, value: int) -> None:
         """Append a number to the replicated list."""
         self.process.cluster.checker.on_applied(self.process.member.slot, self.values, value)

@@ -28,7 +28,6 @@ from typing import Any, NoReturn
 
 import trio
 
-from chaos.combined.account import describe_nonlinearizable_keys
 from chaos.combined.backups import BackupWorkload
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.coded_objects import ErasureCodingWorkload
@@ -42,6 +41,7 @@ from chaos.combined.replicated_objects import ReplicationWorkload
 from chaos.combined.reported_objects import InventoryWorkload
 from chaos.combined.rewritten_objects import RewriteWorkload
 from chaos.combined.shared_contents import SharedChunksWorkload
+from chaos.combined.violation_report import describe_nonlinearizable_keys
 from chaos.combined.watched_objects import ChangeFeedWorkload
 from chaos.harness.http_client import Connection
 from chaos.load.bank import BankWorkload

@@ -42,7 +42,7 @@ class Store:
     def __init__(self, lock, may_bypass):
         self.retention, self.hold, self.may_bypass, self.requests = lock.retention, bool(lock.hold), may_bypass, 0
 
-    def send(self, _method, _path, body, query, headers):
+    def send_bytes(self, _method, _path, body, query, headers):
         assert query["versionId"] == "v"
         self.requests += 1
         new = parse_retention(xml.parse(body, "Retention"), NOW_S) if "retention" in query else self.retention

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from api.operator.console.gate import ApiGateway
+from api.operator.console.gateway import ApiGateway
 from api.operator.status.handler import StatusReader
 from api.runtime.http.messages import Response
 from tests.api.operator.console.signed_in import signed_in

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from chaos.fuzz.damage import shorter_variants
+from chaos.fuzz.mutations import shorter_variants
 from chaos.fuzz.run import BatchOutcome, Report, run
 from cluster.limits import KIB
 

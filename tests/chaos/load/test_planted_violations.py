@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from api.client.endpoint import Access
-from chaos.combined import account
+from chaos.combined import violation_report
 from chaos.harness.http_client import Response
 from chaos.load import dialects
 from chaos.load.load import FULL_MIX, ClientLoad
@@ -159,5 +159,5 @@ async def test_each_broken_promise_is_found(
         assert any("wrong bytes from" in text or "bytes instead of" in text for text in load.history.violations)
     else:
         assert load.history.violations == []
-        lines = account.describe_nonlinearizable_keys(load.history.operations, [], 0.0)
+        lines = violation_report.describe_nonlinearizable_keys(load.history.operations, [], 0.0)
         assert any("the last of these responses is impossible" in line for line in lines)

@@ -31,7 +31,7 @@ LAST_SEEDS = {
     "drops unverified fragments": 1,
     "drops unverified surplus": 8,
     "elects by the first members": 6,
-    "expires by previous tags": 11,
+    "expires by former tags": 11,
     "expires by the steward's time": 6,
     "expires without successor": 19,
     "forgets at a restart": 3,

@@ -43,9 +43,7 @@ async def test_the_backups_of_an_emptied_host_are_verified_once_it_has_joined_ag
         commands.append((name, config.exists()))
         return 0, b"saved run one"
 
-    backups = BackupWorkload(
-        SimpleNamespace(directory=tmp_path, run_command=run_command, increment_count=len), tmp_path
-    )
+    backups = BackupWorkload(SimpleNamespace(directory=tmp_path, run_command=run_command, count=len), tmp_path)
     config.touch()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(backups.run)

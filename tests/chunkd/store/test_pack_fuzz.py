@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from chaos.fuzz.damage import mutate_bytes
+from chaos.fuzz.mutations import mutate_bytes
 from chunkd.store import compaction, packs
 from chunkd.store.contents import list_replicas, restore_trash
 from chunkd.store.pack_format import MARKER

@@ -74,29 +74,21 @@ STORED = (
 """The types of the values of all rows."""
 
 FIRST_FIELDS = """
-AccessKey=4 AccountCounts=4 AssembledBody=2 Assembly=4 Bucket=7 BucketDone=1 Checksum=2 Chunk=5 ChunkRef=4
-ErasureCoded=2
-Conversion=3 ChunksConverted=2 DeleteMarker=0 ReferencesReleased=2 Disk=5 Done=1 Failed=3 GarbageChunk=3 GarbageMarked=3
-Grant=2
-GarbageDropped=1
-Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
-PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
-Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
-Change=17 Edge=5 EdgeReport=9 Feed=13 ChangedFeeds=4 FeedGap=4 ChangeOrigin=5 SubscriptionProgress=7 Subscriber=3
-Subscription=7 TrimDone=1
-TransactionDone=4 DeletionDone=4 ObjectsDeleted=3 Clock=2 ExpiriesApplied=3 ObjectRestored=2 LifecycleScan=7
-LifecycleTotals=5
-Link=14 ReplicationRuleSet=3 ReplicationRoute=8 BacklogEntry=8 VersionReplication=2 Delivery=4 VersionOrigin=3
-AncestorCluster=2 Difference=4 VerificationCursor=3 Verification=12
-Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
-Former=3 Heads=2 Snapshot=5 Schedule=2 Scheduled=3 Era=2 Timeline=7 SnapshotAdded=1 KeyErased=2
-BucketJob=16 JobDone=1 JobScope=8 BucketPoint=3 JobStarter=3 Counts=8 Skip=3
-QueuedRewrite=4 StorageGoal=2 RewriteDraft=5 RewriteProgress=8
-Shares=2 HeldShare=3 Share=2 ShareGranted=3 TimeReserved=1
-Encryption=7 WrappedKey=4 BucketEncryption=4 Compression=3 Rates=2 Frames=2
-RepairScan=7 SliceScan=4 ScanTally=16
-StorageClass=3 DefinedClass=4
-BackupRecord=7 BackupRun=10 BackupProgress=4 BackupSchedule=2
+AccessKey=4 AccountCounts=4 AncestorCluster=2 AssembledBody=2 BacklogEntry=8 BackupProgress=4 BackupRecord=7
+BackupRun=10 BackupSchedule=2 Bucket=7 BucketDone=1 BucketEncryption=4 BucketJob=16 BucketLock=1 BucketNameRow=2
+Change=17 ChangeOrigin=5 ChangedFeeds=4 Checksum=2 Chunk=5 ChunkRef=4 ChunksConverted=2 Clock=2 Compression=3
+Conversion=3 Counts=8 DefaultRetention=3 DefinedClass=4 DeleteMarker=0 DeletionDone=4 Delivery=4 Difference=4 Disk=5
+Done=1 Edge=5 EdgeReport=9 Encryption=7 ErasureCoded=2 ExpiriesApplied=3 Failed=3 Feed=13 FeedGap=4 Frames=2
+GarbageChunk=3 GarbageDropped=1 GarbageMarked=3 Grant=2 Group=6 HeadRevisions=2 HeldShare=3 HistoryEra=2 Inline=1
+InstanceProfile=7 JobDone=1 JobScope=8 JobStarter=3 KeyErased=2 KeyUse=3 LeaseGranted=1 LeaseRow=3 LifecycleScan=7
+LifecycleTotals=5 Link=14 Lock=2 ManagedPolicy=13 Membership=2 ObjectDone=9 ObjectRestored=2 ObjectsDeleted=3 Part=5
+PartDone=3 PartHead=8 PartRows=2 Parts=1 Point=3 PolicyVersion=2 PreviousAttributes=3 QueuedRewrite=4 Quota=4 Rates=2
+ReferencesReleased=2 RepairProgress=13 RepairScan=7 Replicated=1 ReplicationRoute=8 ReplicationRuleSet=3 Retention=2
+RewriteDraft=5 RewriteProgress=8 Role=11 ScanTally=16 Schedule=2 ScheduleState=3 Share=2 ShareGranted=3 Skip=3
+SliceScan=4 SlotAssignment=4 Snapshot=5 SnapshotAdded=1 Space=2 State=6 StewardShares=2 StorageClass=3 StorageGoal=2
+Stripe=3 Subscriber=3 Subscription=7 SubscriptionProgress=7 Target=13 TimeReserved=1 Timeline=7 TransactionDone=4
+TrashRow=5 TrimDone=1 UnderReplicated=4 Upload=10 UploadAssembly=4 UploadDone=1 Usage=2 User=5 Verification=12
+VerificationCursor=3 Version=12 VersionOrigin=3 VersionReplication=2 WrappedKey=4
 """
 """How many fields each stored struct had when it was first released."""
 

@@ -154,7 +154,7 @@ class BatchPlanner:
                 batch.allowed.append(pair)
                 batch.plain += scope.leaves_unencrypted(pair.source, found.target)
                 batch.weaker += scope.weakens_encryption(pair.source, pair.target, found.target)
-        call.authority.forget_objects()
+        call.authorization.forget_objects()
         return batch
 
     def _check_step_possible(
@@ -256,7 +256,7 @@ async def _pin_version_for_authorization(name: ObjectName, version: Version | No
     async def known_version() -> Version | None:
         return version
 
-    await acting.call.authority.depend_on_object(name, known_version)
+    await acting.call.authorization.depend_on_object(name, known_version)
 
 
 def _check_acl_not_blocked(acl: Acl, acting: CallWithContext, rules: Rules) -> None:

@@ -6,7 +6,7 @@ import msgspec
 
 from api.client.terminal import print_message
 from cluster.errors import Refused
-from cluster.typed_files import read_text
+from cluster.input_files import read_text
 
 
 class ServerArguments(msgspec.Struct, frozen=True):

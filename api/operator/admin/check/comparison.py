@@ -16,9 +16,9 @@ from api.core.data.layout import WrongZone
 from api.operator.admin.action import Admin
 from api.operator.admin.check.bookmarks import Bookmarks
 from api.operator.admin.check.orphans import Orphans, OrphanSearchProgress, find_old_orphans, is_moving_replicas
-from api.operator.admin.check.reading import Verification, VerificationTotals
 from api.operator.admin.check.replicas import CONCURRENT_SCANS, ChunkFault, ReplicaCheck
 from api.operator.admin.check.trace import find_referencing_objects, listed_version_id
+from api.operator.admin.check.verification import Verification, VerificationTotals
 from api.steward.orphans import sweep_part_count
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused

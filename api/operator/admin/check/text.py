@@ -6,8 +6,8 @@ from api.client.progress import escape_for_terminal
 from api.operator.admin.check import consistency
 from api.operator.admin.check.comparison import AffectedObject, Report
 from api.operator.admin.check.object_keys import ObjectKeyResults
-from api.operator.admin.check.reading import VerificationTotals
 from api.operator.admin.check.replicas import ChunkFault
+from api.operator.admin.check.verification import VerificationTotals
 from api.runtime.http.timestamps import iso_time_in_seconds
 from api.runtime.http.version_ids import selector_version_id
 from cluster.text import human_bytes, plural

@@ -21,7 +21,7 @@ from api.operator.declarations.schema import (
     raise_if_problems,
 )
 from cluster.errors import Refused
-from cluster.typed_files import input_file_name, read_required, read_secret, read_text
+from cluster.input_files import input_file_name, read_required, read_secret, read_text
 
 _CREDENTIAL_FIELDS = SECRET_FIELDS | {"url", "login"}
 _SECRET_REFERENCE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")

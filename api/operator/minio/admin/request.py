@@ -112,7 +112,7 @@ class AdminRequest:
         ):
             self.call.notes.record_denial(reason := "a user's temporary credentials cannot call IAM")
             raise Refused("AccessDenied", reason)
-        self.call = replace(self.call, authority=AuthorizationState())
+        self.call = replace(self.call, authorization=AuthorizationState())
         return IamRequest(action, given, self.call, self.facts, self.parts.iam)
 
     async def authorize_for_all(self, *actions: str) -> None:

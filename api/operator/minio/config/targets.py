@@ -6,7 +6,7 @@ from urllib.parse import quote, urlencode
 
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused
-from cluster.typed_files import read_text
+from cluster.input_files import read_text
 
 type TargetFields = dict[str, str]
 """A target's fields, as the operator API accepts them."""

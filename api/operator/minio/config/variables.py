@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from cluster.errors import Refused
-from cluster.typed_files import UnusableFile, read_bytes, read_secret, read_text
+from cluster.input_files import UnusableFile, read_bytes, read_secret, read_text
 
 PREFIX = "MINIO_"
 

@@ -14,7 +14,7 @@ import msgspec
 
 from api.core.access.external import EXTERNAL_USERS_LEVEL, ExternalUser, encode_user, is_stand_in, stand_in_path
 from api.core.access.policies.document import Policy
-from api.protocols.iam.entities import shown
+from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.protocol.arns import arn_of, build_arn, new_id, validation_error
 from api.protocols.iam.protocol.authorization import Resource, access_denied_error
 from api.protocols.iam.protocol.permissions import ALL_PERMISSIONS
@@ -112,7 +112,7 @@ async def create_access_key(request: IamRequest) -> str:
         raise Refused(
             "NoSuchEntity", "the new access key was deleted by another request immediately after it was created"
         )
-    return group("AccessKey", shown.render_access_key(stored, made.secret_key))
+    return group("AccessKey", entity_xml.render_access_key(stored, made.secret_key))
 
 
 async def add_key(
@@ -176,7 +176,7 @@ async def list_access_keys(request: IamRequest) -> str:
     with suppress_refused(*["NoSuchEntity"] if is_stand_in(owner.name) else []):
         found = (await request.read(ListAccessKeys(owner))).keys
     keys, end = request.paginate(found, lambda key: key.access_key)
-    return member_list("AccessKeyMetadata", [shown.render_access_key(key) for key in keys]) + end
+    return member_list("AccessKeyMetadata", [entity_xml.render_access_key(key) for key in keys]) + end
 
 
 async def update_access_key(request: IamRequest) -> None:

@@ -8,7 +8,7 @@ from api.core.access.identities import compile_stored_policy
 from api.core.access.permissions import DISABLED, DISABLING_POLICY
 from api.core.access.policies.condition_keys import request_tag_keys
 from api.core.access.policies.document import ALLOW_ALL_POLICY, Policy
-from api.protocols.iam.entities import shown
+from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import (
     modifiable_policy,
     read_compiled_policy,
@@ -76,7 +76,7 @@ async def get_inline_policy(kind: EntityKind, request: IamRequest) -> str:
     entity, name = request.entity_parameter(kind), request.required_parameter("PolicyName")
     await request.authorize(entity)
     found = await request.read(GetPolicyDocument(entity, name))
-    document = element("PolicyDocument", shown.percent_encode(found.document))
+    document = element("PolicyDocument", entity_xml.percent_encode(found.document))
     return element(f"{kind.capitalize()}Name", entity.name) + element("PolicyName", name) + document
 
 
@@ -126,7 +126,7 @@ async def list_attached_policies(kind: EntityKind, request: IamRequest) -> str:
     await request.authorize(entity)
     found = [policy for policy in (await request.read(GetEntity(entity))).attached if policy.path.startswith(path)]
     policies, end = request.paginate(found, lambda policy: policy.name)
-    return member_list("AttachedPolicies", list(map(shown.render_attached_policy, policies))) + end
+    return member_list("AttachedPolicies", list(map(entity_xml.render_attached_policy, policies))) + end
 
 
 # ---- permissions boundaries

@@ -6,8 +6,8 @@ one with each role, and reads it back.
 
 from functools import partial
 
-from api.protocols.iam.entities import shown
-from api.protocols.iam.entities.absent import return_empty_list
+from api.protocols.iam.entities import entity_xml
+from api.protocols.iam.entities.unsupported import return_empty_list
 from api.protocols.iam.entities.users import delete_entity
 from api.protocols.iam.protocol.arns import check_path, new_id
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
@@ -38,7 +38,7 @@ async def get_profile(request: IamRequest) -> str:
 async def _read_profile_xml(request: IamRequest, entity: Entity) -> str:
     profile = (await request.read(GetEntity(entity))).profile
     assert profile is not None, "GetEntity for an instance profile must return an instance profile"
-    return group("InstanceProfile", shown.render_profile(profile, await _find_role(request, profile.role)))
+    return group("InstanceProfile", entity_xml.render_profile(profile, await _find_role(request, profile.role)))
 
 
 async def _find_role(request: IamRequest, name: str) -> Role | None:
@@ -55,7 +55,7 @@ async def list_profiles(request: IamRequest) -> str:
     await request.authorize_arn()
     path = request.parameters.get("PathPrefix", "/")
     found = await request.read(ListEntities("profile", request.account, path, request.marker, request.items_max))
-    items = [shown.render_profile(profile, await _find_role(request, profile.role)) for profile in found.profiles]
+    items = [entity_xml.render_profile(profile, await _find_role(request, profile.role)) for profile in found.profiles]
     return member_list("InstanceProfiles", items) + pagination_elements(found.next_after)
 
 
@@ -71,7 +71,9 @@ async def list_profiles_for_role(request: IamRequest) -> str:
     await request.authorize(entity)
     found = await request.read(GetEntity(entity))
     profiles, end = request.paginate(found.profiles, lambda profile: profile.name)
-    return member_list("InstanceProfiles", [shown.render_profile(profile, found.role) for profile in profiles]) + end
+    return (
+        member_list("InstanceProfiles", [entity_xml.render_profile(profile, found.role) for profile in profiles]) + end
+    )
 
 
 async def add_role_to_profile(request: IamRequest) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.document import Policy
-from api.protocols.iam.entities import shown
+from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import (
     DOCUMENTS,
     aws_policy,
@@ -40,14 +40,16 @@ async def create_policy(request: IamRequest) -> str:
     description, tags = request.parameters.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
     await request.commit(CreatePolicy(policy, document.text))
-    return group("Policy", shown.render_policy(await read_policy(request, Entity("policy", request.account, name))))
+    return group(
+        "Policy", entity_xml.render_policy(await read_policy(request, Entity("policy", request.account, name)))
+    )
 
 
 async def get_policy(request: IamRequest) -> str:
     """Handle the IAM action GetPolicy."""
     policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     await request.authorize(policy)
-    return group("Policy", shown.render_policy(await read_policy(request, policy)))
+    return group("Policy", entity_xml.render_policy(await read_policy(request, policy)))
 
 
 async def list_policies(request: IamRequest) -> str:
@@ -84,7 +86,7 @@ def _render_filtered_policies(request: IamRequest, found: list[ManagedPolicy], u
         found = [policy for policy in found if policy.attachments]
     if usage == "PermissionsBoundary":
         found = [policy for policy in found if policy.boundaries]
-    return member_list("Policies", list(map(shown.render_policy, found)))
+    return member_list("Policies", list(map(entity_xml.render_policy, found)))
 
 
 async def delete_policy(request: IamRequest) -> None:
@@ -141,7 +143,7 @@ async def create_version(request: IamRequest) -> str:
     await request.authorize(policy, granted_policies)
     await request.commit(CreatePolicyVersion(policy, document.text, default))
     found = await read_policy(request, policy)
-    return group("PolicyVersion", shown.render_policy_version(found, found.versions[-1]))
+    return group("PolicyVersion", entity_xml.render_policy_version(found, found.versions[-1]))
 
 
 async def _granted_by_new_default(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
@@ -184,7 +186,7 @@ async def get_version(request: IamRequest) -> str:
         document = DOCUMENTS[policy.name][1]
     else:
         document = (await request.read(GetPolicyDocument(policy, number=number))).document
-    return group("PolicyVersion", shown.render_policy_version(found, version, document))
+    return group("PolicyVersion", entity_xml.render_policy_version(found, version, document))
 
 
 async def list_versions(request: IamRequest) -> str:
@@ -192,7 +194,7 @@ async def list_versions(request: IamRequest) -> str:
     policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     await request.authorize(policy)
     found = await read_policy(request, policy)
-    versions = [shown.render_policy_version(found, version) for version in reversed(found.versions)]
+    versions = [entity_xml.render_policy_version(found, version) for version in reversed(found.versions)]
     # No pagination: a policy has at most 5 versions.
     return member_list("Versions", versions) + pagination_elements(None)
 

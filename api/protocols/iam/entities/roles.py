@@ -8,7 +8,7 @@ import msgspec
 from api.core.access.identities import encode_stored_policy
 from api.core.access.policies.document import Policy
 from api.core.operations.permissions.accounts import Accounts
-from api.protocols.iam.entities import shown
+from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.users import delete_entity, list_entities, requested_boundary
 from api.protocols.iam.protocol.arns import check_path, new_id
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
@@ -58,7 +58,7 @@ def _parse_max_session_duration(request: IamRequest) -> int | None:
 async def _read_role_xml(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
     assert found.role is not None, "GetEntity for a role must return a role"
-    return shown.render_role(found.role, found.boundary)
+    return entity_xml.render_role(found.role, found.boundary)
 
 
 async def get_role(request: IamRequest) -> str:

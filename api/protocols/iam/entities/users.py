@@ -5,7 +5,7 @@ from functools import partial
 
 from api.core.access.external import is_stand_in
 from api.core.access.policies.document import Policy
-from api.protocols.iam.entities import shown
+from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import store_aws_policy
 from api.protocols.iam.protocol.arns import (
     build_arn,
@@ -64,7 +64,7 @@ async def requested_boundary(request: IamRequest) -> Entity | None:
 async def _read_user_xml(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
     assert found.user is not None, "GetEntity for a user must return a user"
-    return shown.render_user(found.user, found.boundary)
+    return entity_xml.render_user(found.user, found.boundary)
 
 
 async def get_user(request: IamRequest) -> str:
@@ -87,9 +87,9 @@ async def list_entities(kind: EntityKind, request: IamRequest) -> str:
     query = ListEntities(kind, request.account, path, request.marker, request.items_max)
     found = await request.read(query)
     items = [
-        *map(shown.render_user, found.users),
-        *map(shown.render_group, found.groups),
-        *map(shown.render_role, found.roles),
+        *map(entity_xml.render_user, found.users),
+        *map(entity_xml.render_group, found.groups),
+        *map(entity_xml.render_role, found.roles),
     ]
     return member_list(f"{kind.capitalize()}s", items) + pagination_elements(found.next_after)
 
@@ -153,7 +153,7 @@ async def create_group(request: IamRequest) -> str:
 async def _read_group_xml(request: IamRequest, entity: Entity) -> str:
     found = await request.read(GetEntity(entity))
     assert found.group is not None, "GetEntity for a group must return a group"
-    return shown.render_group(found.group)
+    return entity_xml.render_group(found.group)
 
 
 async def get_group(request: IamRequest) -> str:
@@ -161,7 +161,7 @@ async def get_group(request: IamRequest) -> str:
     entity = request.entity_parameter("group")
     await request.authorize(entity)
     found = await request.read(ListEntityMembers(entity, after=request.marker, limit=request.items_max))
-    users = member_list("Users", [shown.render_user(user) for user in found.users])
+    users = member_list("Users", [entity_xml.render_user(user) for user in found.users])
     return group("Group", await _read_group_xml(request, entity)) + users + pagination_elements(found.next_after)
 
 
@@ -183,7 +183,7 @@ async def list_groups_for_user(request: IamRequest) -> str:
     await request.authorize(entity)
     found = await request.read(GetEntity(entity))
     groups, end = request.paginate(found.groups, lambda group: group.name)
-    return member_list("Groups", [shown.render_group(group) for group in groups]) + end
+    return member_list("Groups", [entity_xml.render_group(group) for group in groups]) + end
 
 
 _PAGE_PARAMETERS = "Marker MaxItems"

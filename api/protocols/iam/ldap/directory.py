@@ -18,9 +18,9 @@ from typing import Any
 from api.protocols.iam.ldap.tunnel import open_tunnel
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
+from cluster.input_files import read_secret
 from cluster.ldap import normalize_dn
 from cluster.outside_tls import outbound_tls_context
-from cluster.typed_files import read_secret
 
 SERVER_TIMEOUT_S = 5.0
 """The timeout for connecting to an LDAP server, and for each request to it."""

@@ -74,12 +74,12 @@ class IamAuthorizer:
                 principal = await self.current_principal(call)
                 caller = add_own_key_permissions(principal, facts) if self.like_minio else principal.caller
                 resource = await find()
-                if call.authority.is_unchanged(self._meta, revision):
+                if call.authorization.is_unchanged(self._meta, revision):
                     _check_allowed(caller, action, resource, facts, call)
                     return revision
 
         revision = await decide_again(call)
-        call.authority.add_decision(self._meta, decide_again, revision)
+        call.authorization.add_decision(self._meta, decide_again, revision)
 
     async def current_principal(self, call: Call) -> Principal:
         """Return the principal of a call with its current policies. Raises Refused (InvalidCredentials) if it was
@@ -87,13 +87,13 @@ class IamAuthorizer:
         found = await self._keyring.refresh_principal(
             call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
         )
-        call.authority.subjects.update(found.subjects)
+        call.authorization.subjects.update(found.subjects)
         return found
 
     async def read[A](self, query: Query[A], call: Call) -> A:
         """Run a query for an authorization decision, and record that the decision depends on the result, even a missing
         one."""
-        subjects = call.authority.subjects
+        subjects = call.authorization.subjects
         subjects.add(_subject_of(query))
         found = await call.read(self._meta, query)
         match found:

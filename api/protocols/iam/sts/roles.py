@@ -141,7 +141,7 @@ class RoleHandlers:
                     sender, action, given, "there is no such role, or it does not trust the caller"
                 ) from None
             assert role is not None, "GetEntity for a role must return a role"
-            if request.call.authority.is_unchanged(meta, revision):
+            if request.call.authorization.is_unchanged(meta, revision):
                 break
         trusted = Assumed(
             arn_of(role), role.account, account_id(role.account), compile_stored_policy(role.trust_policy, "trust")

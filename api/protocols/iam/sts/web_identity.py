@@ -19,11 +19,11 @@ import trio
 from api.core.access.policies.condition_keys import Claim
 from api.runtime.outbound.http import ExternalHttpClient
 from cluster.errors import Refused
+from cluster.input_files import read_text
 from cluster.log import get_logger
 from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outbound_tls_context
 from cluster.text import decode_json
-from cluster.typed_files import read_text
 
 if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import TokenIdentity

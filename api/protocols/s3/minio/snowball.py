@@ -121,7 +121,7 @@ class _Extraction:
         """Authorize one file, and store it unless `is_dry_run`. Records the write or the failure for the audit log."""
         objects = self.handlers.objects
         call = objects.with_new_deadline(
-            replace(self.request.call, authority=AuthorizationState(), notes=RequestLogFields())
+            replace(self.request.call, authorization=AuthorizationState(), notes=RequestLogFields())
         )
         try:
             new = await self._authorize(key, member, call)

@@ -87,7 +87,7 @@ class DeleteObjectsHandler:
         if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
             raise access_denied_error(request.call.principal, "")
         # Each entry was refused under current rules, or rechecked by its commit.
-        request.call.authority.confirmed = True
+        request.call.authorization.confirmed = True
         results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
 
@@ -209,7 +209,7 @@ class BulkDeleter:
             )
             raise Unavailable("Overloaded", message)
         return self._objects.with_new_deadline(
-            replace(self._request.call, authority=auth_state, notes=RequestLogFields())
+            replace(self._request.call, authorization=auth_state, notes=RequestLogFields())
         )
 
     async def _process_groups(

@@ -7,8 +7,8 @@ then the range is applied.
 from dataclasses import dataclass
 
 from api.core.access.authorizer import Authorizer
+from api.core.access.cache_headers import HEADERS_REPEATED_IN_304, record_edge_cache_tags, with_cache_headers
 from api.core.access.locks import visible_lock
-from api.core.access.sharing import HEADERS_REPEATED_IN_304, record_edge_cache_tags, with_cache_headers
 from api.core.data.segments import part_span, parts_count
 from api.core.encryption.decryption import decrypt_part_head
 from api.core.encryption.headers import encryption_headers, parse_customer_key

@@ -13,7 +13,7 @@ from api.protocols.origin.addresses import (
     public_listener,
     token_origins,
 )
-from api.protocols.origin.facts import SILENT_AFTER_S, describe_edges
+from api.protocols.origin.edge_status import SILENT_AFTER_S, describe_edges
 from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.origin.token import parse_token
 from cluster.config import FILE_NAME, S3Config, dump

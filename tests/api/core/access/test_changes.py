@@ -186,7 +186,7 @@ async def test_a_decision_that_is_not_voided_equals_deciding_again(seeds: int) -
                 decide, call, seen = one
                 commits = await maybe_commit(meta, Touch(), call, None) is not None
                 await meta.read(GetSpace(), deadline=call.deadline)
-                assert call.authority.is_unchanged(meta, call.authority.revision) == commits, seed
+                assert call.authorization.is_unchanged(meta, call.authorization.revision) == commits, seed
                 again = await verdict(decide, Process(meta))
                 assert again == seen or not commits, seed
                 counts["kept" if commits else "voided" if again == seen else "revoked"] += 1

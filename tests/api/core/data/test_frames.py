@@ -8,7 +8,7 @@ import zstandard
 from api.core.data import frames as module
 from api.core.data.frame_sink import DecompressingSink
 from api.core.data.frames import FrameReader, compress, may_shrink
-from chaos.fuzz.damage import mutate_bytes, split_randomly
+from chaos.fuzz.mutations import mutate_bytes, split_randomly
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES, MIB
 from metaraft.protocol.compression import FRAME_BYTES, Frames

@@ -92,7 +92,7 @@ REST: list[Vector] = [
 class AlwaysRoot:
     """Authentication for the REST dialect."""
 
-    async def sender(self, request):
+    async def authenticate_request(self, request):
         return ROOT, request, None
 
 

@@ -18,9 +18,9 @@ from api.client.names import Name
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
 from api.host.backup import version_writer
+from api.host.backup.metadata_rows import open_backup_rows
 from api.host.backup.objects import open_run
 from api.host.backup.opening import open_destination
-from api.host.backup.saved import open_backup_rows
 from api.host.backup.to_bucket import plan_key_restore
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted
 from cluster.errors import Refused

@@ -13,8 +13,8 @@ from api.host.backup import add, catalog, mounts, repair
 from api.host.backup.catalog import Catalog
 from api.host.backup.destination import Destination
 from api.host.backup.fill import restore_lost_chunks
+from api.host.backup.metadata_rows import referenced_chunks
 from api.host.backup.opening import open_destination
-from api.host.backup.saved import referenced_chunks
 from api.host.backup.stores import FolderStore
 from api.protocols.s3.formats.locks import write_configuration
 from cluster.errors import Refused, Unavailable

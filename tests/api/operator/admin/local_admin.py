@@ -8,7 +8,7 @@ from api.client.progress import ProgressMeter
 from api.operator.admin.action import Admin
 from api.operator.admin.check.comparison import Comparison
 from api.operator.admin.check.consistency import check_consistency
-from api.operator.admin.check.reading import Verification
+from api.operator.admin.check.verification import Verification
 from api.operator.admin.disks.remove import plan_removal
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.chunks import DropHolder

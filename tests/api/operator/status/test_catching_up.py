@@ -23,7 +23,7 @@ async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch
         fields.update(catch_up=CatchUp("copy", 5, 1, GIB, 4 * GIB, "no room"))
         await cluster.shows("degraded", 0, "from meta-1, and has received 25 %", "failed: no room")
         fields.update(catch_up=CatchUp("check", 5, 1, GIB, 2 * GIB))
-        await cluster.shows("degraded", 0, "is verifying the 2.0 GiB", "is at 50 %")
+        await cluster.shows("degraded", 0, "is verifying the 2.0 GiB", "(50 % done)")
 
 
 async def test_a_running_copy_is_shown_with_its_progress(monkeypatch):

@@ -63,7 +63,7 @@ def test_the_command_explains_a_scrub_and_a_count_of_disks_without_a_leader(caps
     hosts = [facts_of(HostFacts, name=name, state="up", members=[], disks=[], services=[]) for name in "ab"]
     _print_status(msgspec.structs.replace(facts, hosts=hosts), [], in_full=True)
     said = capsys.readouterr().out
-    assert "1 of 1 disk; other hosts may have further disks\n" in said
+    assert "1 of 1 disk; other hosts may have additional disks\n" in said
     assert "scrub 40 % done, ends in 2 h" in said
 
 

@@ -19,7 +19,7 @@ from api.app import compose
 from api.core.kms.registry import reseal_named_keys
 from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
 from api.operator.status.handler import FINDINGS_MAX, METADATA_SECTIONS, SUBJECTS
-from api.protocols.origin import facts as edge_facts
+from api.protocols.origin import edge_status as edge_facts
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.server import audit_log
 from api.runtime.workers import states

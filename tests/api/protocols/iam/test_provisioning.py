@@ -3,7 +3,7 @@
 import botocore.session
 import pytest
 
-from api.protocols.iam.entities import absent
+from api.protocols.iam.entities import unsupported
 from cluster.oidc import OidcConfig
 from metaraft.check.iam import find_iam_errors
 from tests.api.protocols.iam.local_iam import LocalIam
@@ -16,7 +16,7 @@ async def test_absent_things_have_empty_lists_and_are_not_found():
     model = botocore.session.get_session().get_service_model("iam")
     iam = LocalIam()
     nobody = await iam.user("ann")
-    for action in absent.OPERATIONS:
+    for action in unsupported.OPERATIONS:
         described = model.operation_model(action)
         given = dict.fromkeys(described.input_shape.members if described.input_shape else (), "ann")
         answer = await iam(action, **given)

@@ -8,7 +8,7 @@ import trio
 from api.core.events.senders import Destination
 from api.runtime.outbound.tls import tls_context
 from api.steward.replication import client
-from api.steward.replication.abilities import TRIAL_NAME
+from api.steward.replication.feature_trials import TRIAL_NAME
 from api.steward.replication.target import RETRY_AFTER_S_MAX, RemoteTarget
 from cluster import outside_proxy
 from cluster.errors import Refused, Unavailable

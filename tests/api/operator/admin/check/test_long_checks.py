@@ -13,8 +13,8 @@ from api.operator.admin.action import SILENT_OBSERVER
 from api.operator.admin.check import bookmarks
 from api.operator.admin.check.bookmarks import open_bookmarks
 from api.operator.admin.check.comparison import Comparison, Report
-from api.operator.admin.check.reading import Verification
 from api.operator.admin.check.text import describe_report
+from api.operator.admin.check.verification import Verification
 from api.operator.admin.schema import CheckRequest
 from cluster.work_folder import FINDINGS_FILE, FolderFinding
 from metaraft.protocol.check import WrongCounters

@@ -192,7 +192,10 @@ async def test_a_restore_says_which_objects_stay_plain_in_a_bucket_that_encrypts
         planned = await keyed_cluster.Keyed(site.cluster).trilith(
             "bucket", "restore", "photos", "--to", "good", "--plan"
         )
-        assert "warning: 1 object comes back unencrypted; `trilith bucket set photos --encrypt" in planned.stderr
+        assert (
+            "warning: 1 object comes back unencrypted; to encrypt them, run `trilith bucket set photos --encrypt"
+            in planned.stderr
+        )
         assert counted(await site.run(RESTORE)) == {"created": 1, "plain": 1}
         await site.done("PUT", "/encryption/existing")
         await site.delete("a")

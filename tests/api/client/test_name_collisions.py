@@ -7,7 +7,7 @@ import pytest
 
 from api.cli.objects.sync import SyncOptions, SyncResult, _delete_files
 from api.client import names
-from api.client.spellings import NameCollisionGuard, fold_case_and_unicode
+from api.client.name_collisions import NameCollisionGuard, fold_case_and_unicode
 from cluster.errors import Refused
 
 COMPOSED, DECOMPOSED = "caf\u00e9", "cafe\u0301"

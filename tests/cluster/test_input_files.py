@@ -5,8 +5,8 @@ import pytest
 from api.cli.events.targets import credentials_body
 from api.cli.importing.s3_command import other_store_access
 from api.client.encryption import customer_key_headers
+from cluster.input_files import UnusableFile, read_bytes, read_secret
 from cluster.text import decode_json
-from cluster.typed_files import UnusableFile, read_bytes, read_secret
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])

@@ -3,16 +3,16 @@
 import socket
 from queue import Queue
 
-from cluster import names
+from cluster import name_resolution
 from tests.polling import block_until
 
 
 def test_after_a_slow_lookup_nobody_waits_and_a_new_address_still_arrives(monkeypatch):
     answers = Queue()
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: [((answers.get(), 0),)])
-    monkeypatch.setattr(names, "SLOW_S", 0.0)
+    monkeypatch.setattr(name_resolution, "SLOW_S", 0.0)
     answers.put("10.0.0.1")
-    assert names.resolve_host("slow.test") == names.resolve_host("slow.test") == ["10.0.0.1"]
-    monkeypatch.setattr(names, "REFRESH_INTERVAL_S", float("inf"))
+    assert name_resolution.resolve_host("slow.test") == name_resolution.resolve_host("slow.test") == ["10.0.0.1"]
+    monkeypatch.setattr(name_resolution, "REFRESH_INTERVAL_S", float("inf"))
     answers.put("10.0.0.2")
-    block_until(lambda: names.resolve_host("slow.test") == ["10.0.0.2"])
+    block_until(lambda: name_resolution.resolve_host("slow.test") == ["10.0.0.2"])

@@ -6,7 +6,7 @@ import trio
 from msgspec.structs import replace
 
 from api.core.data.coding.placement import home_disks
-from api.steward.disk_facts import drive_label_changes, sync_disk_attributes
+from api.steward.disk_attributes import drive_label_changes, sync_disk_attributes
 from cluster.limits import GIB
 from cluster.placement import Placement
 from metaraft.protocol.calls import MetaCalls

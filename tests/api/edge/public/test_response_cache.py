@@ -1,6 +1,6 @@
 """The responses that an edge keeps."""
 
-from api.edge.public.cached import CachedResponse, CachedResponses
+from api.edge.public.response_cache import CachedResponse, CachedResponses
 
 
 def keep(cached, key, *tags, evicting=()):

@@ -3,7 +3,7 @@
 import json
 import os
 
-from cluster.local.shown_log import PERIOD_S, REPEATS_MAX, BackgroundWriter, WarningEcho
+from cluster.local.stderr_echo import PERIOD_S, REPEATS_MAX, BackgroundWriter, WarningEcho
 
 
 def line(level, event, **more):

@@ -10,7 +10,7 @@ from api.cli.check import command
 from api.cli.main import main
 from api.client.names import Name
 from api.host.admin import check
-from api.operator.admin.check.reading import UnverifiedReplicas, VerificationTotals
+from api.operator.admin.check.verification import UnverifiedReplicas, VerificationTotals
 from chunkd.protocol.messages import Method
 from cluster.errors import Refused, Unavailable
 from tests.api.local_operations import running_operations

@@ -22,8 +22,8 @@ from urllib.parse import urlencode
 import msgspec
 
 from api.core.access.bearer import SESSION_HEADER
+from api.operator.console.allowed_pages import AllowedPages
 from api.operator.console.documents import to_json, to_xml
-from api.operator.console.offers import AllowedPages
 from api.operator.console.signing import SessionKey, sign_with_session_key
 from api.operator.console.zips.downloads import ZipDownloads
 from api.protocols.iam.dialect import BODY_BYTES_MAX

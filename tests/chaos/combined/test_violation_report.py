@@ -6,9 +6,9 @@ from typing import Any
 
 import msgspec
 
-from chaos.combined import account
-from chaos.combined.account import describe_nonlinearizable_keys, find_first_impossible_operation
+from chaos.combined import violation_report
 from chaos.combined.site import InjectedFault
+from chaos.combined.violation_report import describe_nonlinearizable_keys, find_first_impossible_operation
 from chaos.load.history import ABSENT, History, Operation
 from chaos.load.run_log import new_run_result
 
@@ -60,9 +60,9 @@ def test_the_kept_files_have_the_command_the_violations_and_all_operations(tmp_p
         faults=[InjectedFault("kill", "meta-1", 105, 106)],
         roles=SimpleNamespace(folder=tmp_path / "c"),
     )
-    account.write_violation_report(tmp_path, site, 100.0)
-    text = (tmp_path / account.ACCOUNT_FILE).read_text()
+    violation_report.write_violation_report(tmp_path, site, 100.0)
+    text = (tmp_path / violation_report.ACCOUNT_FILE).read_text()
     for part in ("trilith chaos run --seed 5 --faults kill,rot", "* GET k: wrong bytes", "client 7: get returned 1"):
         assert part in text
-    record = msgspec.json.decode((tmp_path / account.HISTORY_FILE).read_bytes())
+    record = msgspec.json.decode((tmp_path / violation_report.HISTORY_FILE).read_bytes())
     assert (len(record["operations"]["k"]), record["faults"][0]["what"]) == (6, "meta-1")
