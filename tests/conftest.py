@@ -43,7 +43,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if "soak" in parts:
         config.option.hypothesis_seed = seed
     settings.load_profile("soak" if "soak" in parts else "thorough" if "exhaustive" in parts else "quick")
-    if parts and parts <= {*IN_PROCESS}:  # each TLS context would parse the system's authorities for 0.1 s
+    if parts and parts <= {*IN_PROCESS}:  # each TLS context would parse the system's CAs for 0.1 s
         os.environ.update(SSL_CERT_FILE=os.devnull, CURL_CA_BUNDLE="", REQUESTS_CA_BUNDLE="")
     os.environ["PATH"] = os.pathsep.join([str(PROGRAMS), os.environ["PATH"], "/usr/sbin"])
     if os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_FREE_MIN:

@@ -107,7 +107,7 @@ def _use(function):
 def _start_server():
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
-        line = [sys.executable, "-P", "-m", __name__, 4096 * " "]  # room for the command line of a fork
+        line = [sys.executable, "-P", "-m", __name__, 4096 * " "]  # free space for the command line of a fork
         os.posix_spawn(sys.executable, line, os.environ, file_actions=[(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)])
     return Server(ours, _context(os.environ))
 

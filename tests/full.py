@@ -109,7 +109,7 @@ def main(arguments=None):
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("parts", nargs="*", choices=FULL)
     parser.add_argument("--workers", default="0")
-    parser.add_argument("--options", type=shlex.split, default=[], help="further options of pytest")
+    parser.add_argument("--options", type=shlex.split, default=[], help="additional options of pytest")
     given = parser.parse_args(arguments)
     chosen, commit, began = given.parts or FULL, commit_of("."), time.monotonic()
     with tempfile.TemporaryDirectory() as temporary:

@@ -13,7 +13,7 @@ from cluster.config import FILE_NAME
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.ports import free_loopback_ports
 
-PATIENT = {
+LONG_TIMEOUTS = {
     "election_timeout_min_s": 2.5,
     "election_timeout_max_s": 4.0,
     "leader_fallback_s": 4.0,
@@ -24,16 +24,17 @@ PATIENT = {
 
 
 def use_long_timeouts(folder, **timings):
-    """Replace the timings of a configuration by the patient ones and these others. It may be an old release's."""
+    """Replace the timings of a configuration by the long timeouts and these others. It may be an old release's."""
     rest = re.sub(r"\[timings\][^\[]*", "", (folder / FILE_NAME).read_text())
     with (folder / FILE_NAME).open("w") as file:
         file.write(
-            f"{rest}\n[timings]\n" + "".join(f"{name} = {value}\n" for name, value in (PATIENT | timings).items())
+            f"{rest}\n[timings]\n" + "".join(f"{name} = {value}\n" for name, value in (LONG_TIMEOUTS | timings).items())
         )
 
 
-def patient(folder, shape=None, **timings):
-    """Create a patient cluster on free ports, and return its folder: for `Roles`, `LocalCluster` or a run of faults."""
+def init_cluster(folder, shape=None, **timings):
+    """Create a cluster with long timeouts on free ports, and return its folder: for `Roles`, `LocalCluster` or a run of
+    faults."""
     port, admin_port = free_loopback_ports(2)
     initialize_cluster(folder, replace(shape or ClusterOptions(), port=port, admin_port=admin_port))
     use_long_timeouts(folder, **timings)

@@ -124,7 +124,7 @@ def main(arguments=None):
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("minutes", type=float)
     parser.add_argument("--jobs", type=int, default=1, help="cores for the seeds of the whole product")
-    parser.add_argument("--options", type=shlex.split, default=[], help="further options of pytest")
+    parser.add_argument("--options", type=shlex.split, default=[], help="additional options of pytest")
     given = parser.parse_args(arguments)
     if not given.minutes > 0:
         parser.error("the minutes must be above 0")

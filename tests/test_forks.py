@@ -10,7 +10,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests import forks
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.probe.conftest import folder  # noqa: F401 - a fixture
 
 pytestmark = pytest.mark.probe
@@ -36,7 +36,7 @@ def test_a_fork_has_the_output_and_the_exit_code_of_an_executed_command(line, wo
 
 
 def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
-    with LocalCluster(patient(folder)) as cluster:
+    with LocalCluster(init_cluster(folder)) as cluster:
         killed = cluster.send_signal("chunk-1", signal.SIGKILL)
         restarted = cluster.wait_until(lambda: (pid := cluster.pid("chunk-1")) != killed and pid)
         cluster.wait_until(cluster.are_all_nodes_up)
@@ -44,7 +44,7 @@ def test_a_fork_forks_the_programs_that_it_starts(folder):  # noqa: F811
 
 
 def test_a_fork_has_its_own_start_time_so_it_restarts_only_once_for_a_setting(folder):  # noqa: F811
-    with LocalCluster(patient(folder)) as cluster:
+    with LocalCluster(init_cluster(folder)) as cluster:
         done = cluster.run_command("settings", "set", "s3.region=eu-west-1", "--dir", str(folder))
     assert done.stdout == "changed s3.region\n"
 
@@ -52,7 +52,7 @@ def test_a_fork_has_its_own_start_time_so_it_restarts_only_once_for_a_setting(fo
 def test_a_guarantee_executes_the_commands_that_serve_and_forks_the_other_commands(folder, request):  # noqa: F811
     request.applymarker(pytest.mark.guarantee)
     forks.pytest_runtest_setup(request.node)
-    with LocalCluster(patient(folder)) as cluster, subprocess.Popen([*COMMAND, "status", folder]) as command:
+    with LocalCluster(init_cluster(folder)) as cluster, subprocess.Popen([*COMMAND, "status", folder]) as command:
         assert (is_fork(cluster.pid("supervisor")), is_fork(command.pid)) == (False, True)
 
 

@@ -75,7 +75,7 @@ class OperatorRequest(TrioRequest):
             message.deadline,
             message.request_id,
             idempotency,
-            authority=self._authorization_state,
+            authorization=self._authorization_state,
             notes=message.notes,
             administers=self.administers,
         )

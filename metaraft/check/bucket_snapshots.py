@@ -109,7 +109,7 @@ def _awaits_trimming(timeline: Timeline, ended: int) -> bool:
 def _iter_preserved_rows(rows: Reader, bucket: Bucket) -> Iterator[tuple[bytes, int, Version | None]]:
     """Yield (row key, revision that wrote the row, version) for each preserved row of a bucket.
 
-    The version is None for a row that preserves only attributes (`FORMER`).
+    The version is None for a row that preserves only attributes (`PREVIOUS`).
     """
     for row_key, value in _scan_bucket_rows(rows, bucket, Kind.PAST):
         version = decode_version(value)

@@ -25,7 +25,7 @@ class Aws:
         return self._programs(*self._line, "s3", *arguments, refused=refused, given=given)
 
     def api(self, *arguments: str | Path, refused: str = "", **parameters: object) -> dict[str, Any]:
-        """Send one S3 request by its name; parameters that are no text are sent as JSON."""
+        """Send one S3 request by its name; parameters that are not text are sent as JSON."""
         return self.call("s3api", *arguments, refused=refused, **parameters)
 
     def call(self, service: str, *arguments: str | Path, refused: str = "", **parameters: object) -> dict[str, Any]:

@@ -48,7 +48,7 @@ def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, ca=N
 
 
 def minio(folder, *, secure=False, **settings):
-    """If it is `secure`, its access names the authority of its certificate."""
+    """If it is `secure`, its access names the CA of its certificate."""
     if secure:
         (certificates := folder / ".minio" / "certs").mkdir(parents=True)
         settings["ca"] = str(plain_certificates(folder)[1])

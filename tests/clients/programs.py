@@ -97,7 +97,7 @@ class Programs(ExitStack):
     def scenario(self, python: Path, name: str, endpoint: str = "", *, timeout_s: float = TIMEOUT_S) -> str:
         """Run one of the scenarios in a client's environment, by default with HTTP; returns the output."""
         endpoint = endpoint or self.store.access.endpoint
-        trusted = str(self.store.authority)
+        trusted = str(self.store.ca_cert)
         environ = {"AWS_CA_BUNDLE": trusted, "SSL_CERT_FILE": trusted} if endpoint == self.store.https else {}
         line = (python, "-m", f"tests.clients.scenarios.{name}", endpoint)
         return self(*line, timeout_s=timeout_s, cwd=_REPOSITORY, environ=environ)

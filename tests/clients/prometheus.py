@@ -32,7 +32,7 @@ class Prometheus:
             return json.load(response)["data"]
 
     def query(self, expression: str) -> list[Sample]:
-        """The present value of an expression: labels and values, without those that are no number."""
+        """The current value of an expression: labels and values, without those that are not numbers."""
         found = self.get("query", query=expression)
         results = [{"metric": {}, "value": found["result"]}] if found["resultType"] == "scalar" else found["result"]
         return [(one["metric"], float(one["value"][1])) for one in results if one["value"][1] != "NaN"]

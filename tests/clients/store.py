@@ -22,7 +22,7 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_loopback_ports
 from tests.clients.scenarios.steps import MIB
 from tests.folders import DISK, short_folder
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -31,7 +31,7 @@ from tests.seeded import random_bytes
 def running_store(*, https: bool = True, **sections: Any) -> Iterator["Store"]:
     """A cluster with these sections of cluster.toml. It has an API for HTTP, and one for HTTPS as `localhost`."""
     with short_folder(DISK) as folder:
-        roles = ClusterProcesses(patient(folder / "c"))
+        roles = ClusterProcesses(init_cluster(folder / "c"))
         if https:
             identity.make_ca(tls := roles.folder / "tls", roles.config.cluster_id)
             identity.make_node_certificate(tls, "localhost")
@@ -63,7 +63,7 @@ class Store:
 
     @property
     def https(self) -> str:
-        """The HTTPS endpoint, whose certificate `authority` has signed."""
+        """The HTTPS endpoint, whose certificate `CA` has signed."""
         return f"https://localhost:{self.roles.config.api[1].object_listen.rpartition(':')[2]}"
 
     @property
@@ -72,7 +72,7 @@ class Store:
         return f"http://s3.localhost:{self.access.endpoint.rpartition(':')[2]}"
 
     @property
-    def authority(self) -> Path:
+    def ca_cert(self) -> Path:
         """The certificate of the cluster's own CA."""
         return self.roles.folder / "tls" / "ca.pem"
 

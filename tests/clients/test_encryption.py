@@ -59,7 +59,7 @@ def test_the_aws_cli_writes_copies_and_reads_each_mode(aws, source):  # noqa: F8
 )
 def test_rclone_synchronises_and_compares_each_mode(rclone, source, options):  # noqa: F811 - the fixture
     bucket, store = rclone.bucket("encrypted"), rclone.programs.store
-    rclone.programs.environ |= {"RCLONE_CONFIG_T_ENDPOINT": store.https, "SSL_CERT_FILE": str(store.authority)}
+    rclone.programs.environ |= {"RCLONE_CONFIG_T_ENDPOINT": store.https, "SSL_CERT_FILE": str(store.ca_cert)}
     options = (*options, "--s3-upload-cutoff", "5M")
     rclone("sync", source, f"{bucket}/in", *options)
     rclone("copy", f"{bucket}/in", f"{bucket}/copied", *options)
@@ -73,7 +73,7 @@ def test_mc_writes_and_reads_each_mode_and_sets_a_default(programs, source):
     access = programs.store.access
     programs.environ |= {
         "MC_HOST_t": programs.store.https.replace("//", f"//{access.access_key}:{access.secret_key}@"),
-        "SSL_CERT_FILE": str(programs.store.authority),
+        "SSL_CERT_FILE": str(programs.store.ca_cert),
         "HTTPS_PROXY": access.endpoint,  # so that a request for any other host fails here
     }
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc", "--quiet", scheme="t/")

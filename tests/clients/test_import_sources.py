@@ -212,7 +212,7 @@ def test_minios_quota_is_copied_and_its_public_bucket_is_shown_as_public(move, m
 
 def test_temporary_keys_of_minio_are_enough(move, monkeypatch):
     if move.other.name != "minio":
-        pytest.skip("only MinIO has STS without further setup")
+        pytest.skip("only MinIO has STS without additional setup")
     move.put("a", b"1")
     with S3Client(move.other.access, service="sts") as sts:
         form = {"content-type": "application/x-www-form-urlencoded"}

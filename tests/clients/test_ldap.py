@@ -91,7 +91,7 @@ def test_no_two_users_get_the_same_name(slapd):
     assert like_minio.find("bob").name == like_minio.find_by_dn(person("bob")).name == "bob"
 
 
-def test_minios_variables_and_its_folder_of_authorities_choose_the_protection(tmp_path, monkeypatch):
+def test_minios_variables_and_its_folder_of_cas_choose_the_protection(tmp_path, monkeypatch):
     def find(port, *switches):
         given = {"SERVER_ADDR": f"127.0.0.1:{port}"} | dict.fromkeys(switches, "on")
         values = ldap_settings(MinioVariables({f"MINIO_IDENTITY_LDAP_{name}": value for name, value in given.items()}))

@@ -129,7 +129,7 @@ def wait_firing(prometheus: Prometheus, *names: str, cause: Callable[[], object]
 
 @contextmanager
 def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
-    """Without a node, which then starts with the present configuration."""
+    """Without a node, which then starts with the current configuration."""
     cluster.run_command("node", "stop", name, "--dir", str(cluster.folder))
     try:
         yield

@@ -270,7 +270,7 @@ async def test_an_ended_secret_id_costs_one_login_of_all_processes_and_a_new_one
         running.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize("loss", ["deleted", "made anew", "disabled", "disabled without a sample"])
+@pytest.mark.parametrize("loss", ["deleted", "recreated", "disabled", "disabled without a sample"])
 async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, loss):
     vault.call(
         "transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True, "deletion_allowed": True}
@@ -287,7 +287,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
             vault.call("transit/keys/pay/config", {"min_decryption_version": 2})
         else:
             vault.call("transit/keys/pay", method="DELETE")
-        if loss == "made anew":
+        if loss == "recreated":
             vault.call("transit/keys/pay")
         if loss.endswith("sample"):  # as an earlier release has stored the key
             meta = MetaCalls(apps.meta, timings)
@@ -303,7 +303,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
         assert (code, "default/pay version null: cannot be decrypted: Vault's key" in output) == (8, True), output
         assert ("default/newer" in output) != loss.startswith("disabled")
 
-        if loss == "made anew":
+        if loss == "recreated":
             for key in ("pay", "newer"):
                 await keyed.root("DELETE", f"/default/{key}")
             await keyed.done("POST", "/kms/pay/rotate")

@@ -1,4 +1,4 @@
-"""A caller leaves room for others, and the caller that holds least is served first."""
+"""A caller leaves capacity for others, and the caller that holds least is served first."""
 
 from math import inf
 

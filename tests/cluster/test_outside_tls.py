@@ -1,4 +1,4 @@
-"""Every connection to an outside service accepts a private authority, and only if it is trusted."""
+"""Every connection to an outside service accepts a private CA, and only if it is trusted."""
 
 import os
 import subprocess
@@ -46,7 +46,7 @@ def export_a_span(url):
 @pytest.mark.parametrize("connect", [call, fetch_keys, post_audit_lines])
 @pytest.mark.parametrize("variable", VARIABLES)
 @pytest.mark.parametrize("trusted", ["root", "middle"])
-def test_an_authority_in_a_usual_variable_is_trusted(server, tmp_path, monkeypatch, connect, variable, trusted):
+def test_a_ca_in_a_usual_variable_is_trusted(server, tmp_path, monkeypatch, connect, variable, trusted):
     monkeypatch.setenv(variable, str(tmp_path / f"{trusted}.pem"))
     with scripted(answering(200), tls=server) as script:
         connect(f"https://localhost:{script.port}")
@@ -54,7 +54,7 @@ def test_an_authority_in_a_usual_variable_is_trusted(server, tmp_path, monkeypat
 
 
 @pytest.mark.exhaustive
-def test_the_collector_of_traces_may_have_a_private_authority(server, tmp_path, monkeypatch):
+def test_the_collector_of_traces_may_have_a_private_ca(server, tmp_path, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_CERTIFICATE", str(tmp_path / "root.pem"))
     with scripted(answering(200), tls=server) as script:
         process = export_a_span(f"https://localhost:{script.port}")
@@ -66,7 +66,7 @@ def test_the_collector_of_traces_may_have_a_private_authority(server, tmp_path, 
     ("host", "in_variable", "in_file"),
     [("localhost", "other", None), ("localhost", "root", "other"), ("127.0.0.1", "root", None)],
 )
-def test_another_authority_or_name_is_refused(server, tmp_path, monkeypatch, host, in_variable, in_file):
+def test_another_ca_or_name_is_refused(server, tmp_path, monkeypatch, host, in_variable, in_file):
     monkeypatch.setenv("CURL_CA_BUNDLE", str(tmp_path / f"{in_variable}.pem"))
     with scripted(answering(200), tls=server) as script, pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
         call(f"https://{host}:{script.port}", in_file and str(tmp_path / f"{in_file}.pem"))

@@ -30,11 +30,11 @@ _CONTROLLERS = "statefulset,job,garbagecollector,serviceaccount,root-ca-cert-pub
 def control_plane(folder: Path):
     """Yields a client of a new API server. `folder/config` is the configuration for kubectl and Helm."""
     store, peers, port = free_loopback_ports(3)
-    url, authority, token = f"https://127.0.0.1:{port}", folder / "apiserver.crt", folder.name
+    url, ca_cert, token = f"https://127.0.0.1:{port}", folder / "apiserver.crt", folder.name
     (folder / "tokens").write_text(f"{token},admin,1,system:masters\n")
     call("openssl", "genrsa", "-out", folder / "key", "2048")
     config = {
-        "clusters": [{"name": "test", "cluster": {"server": url, "certificate-authority": str(authority)}}],
+        "clusters": [{"name": "test", "cluster": {"server": url, "certificate-authority": str(ca_cert)}}],
         "users": [{"name": "test", "user": {"token": token}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",
@@ -54,10 +54,10 @@ def control_plane(folder: Path):
             --token-auth-file tokens --authorization-mode RBAC --service-cluster-ip-range 10.96.0.0/24
             --service-account-key-file key --service-account-signing-key-file key --service-account-issuer {url}""")
         block_until((folder / "apiserver.key").exists, logs=(folder / "log").read_text)
-        trust, headers = ssl.create_default_context(cafile=authority), {"authorization": f"Bearer {token}"}
+        trust, headers = ssl.create_default_context(cafile=ca_cert), {"authorization": f"Bearer {token}"}
         with httpx2.Client(base_url=url, headers=headers, verify=trust, trust_env=False, timeout=WAIT_S) as api:
             block_until(lambda: api.get("/readyz").is_success, retried=(httpx2.TransportError,), timeout_s=WAIT_S)
-            start(f"""kube-controller-manager --kubeconfig config --root-ca-file {authority} --secure-port 0
+            start(f"""kube-controller-manager --kubeconfig config --root-ca-file {ca_cert} --secure-port 0
                 --leader-elect=false --controllers {_CONTROLLERS}""")
             yield api
 

@@ -115,9 +115,9 @@ class Server:
         endpoints = json.loads((self.folder / "endpoints.json").read_text())
         return Http(Access(endpoints["operator" if operator else "object"], *self.root_key()), self)
 
-    def https(self, authority, key=None):
-        """A remote client of the public port, which trusts only the certificate authority in a file."""
-        access = Access(f"https://{self.address}:9000", *key or self.root_key(), ca_file=str(authority))
+    def https(self, ca_cert, key=None):
+        """A remote client of the public port, which trusts only the certificate CA in a file."""
+        access = Access(f"https://{self.address}:9000", *key or self.root_key(), ca_file=str(ca_cert))
         return Http(access, self.site.outside)
 
     def root_key(self):

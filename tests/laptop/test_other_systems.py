@@ -13,7 +13,7 @@ from cluster.local.public import PublicAccess, key_pin
 from cluster.ports import listens_on_all_addresses, parse_listen
 from tests.clients.environments import environment
 from tests.folders import short_folder
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 pytestmark = pytest.mark.probe
 
@@ -23,7 +23,7 @@ ROOT = Path(__file__).parents[2]
 @pytest.mark.parametrize("platform", [pytest.param("win32", marks=pytest.mark.guarantee), "darwin"])
 def test_the_commands_work_without_the_modules_and_calls_of_linux(platform):
     shape = ClusterOptions(members=1, chunkds=1, apis=1, public=PublicAccess("https://127.0.0.1"))
-    with short_folder() as folder, LocalCluster(patient(folder / "c", shape)) as cluster:
+    with short_folder() as folder, LocalCluster(init_cluster(folder / "c", shape)) as cluster:
         access = cluster.access()
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         options = ["--pretend", platform, "--url", access.endpoint, "--pin", key_pin(cluster.folder / "tls")]

@@ -98,7 +98,7 @@ def test_no_request_is_newly_allowed_unless_the_difference_is_named(number, tmp_
     print(json.dumps({"release": os.path.basename(release), "sign_in": sign_in, "before": len(before), **counts}))  # noqa: T201
     for name, result in results.items():
         assert not result["unnamed"], "\n".join([name, *map(str, sorted(result["unnamed"]))])
-        assert len(result["kept"]) > len(before) / 4, "the test must not pass because nobody has rights"
+        assert len(result["kept"]) > len(before) / 4, "the test must not pass because nobody has permissions"
 
 
 def compare(made, before, after, lines):

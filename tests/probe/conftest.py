@@ -9,7 +9,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from tests import folders
 from tests.driver import Http, Site
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 
@@ -55,14 +55,14 @@ def short_folder() -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def cluster(short_folder: Path) -> Iterator[LocalCluster]:
     """A supervised cluster of the default shape, shared by the tests of a module: each uses its own keys."""
-    with LocalCluster(patient(short_folder)) as running:
+    with LocalCluster(init_cluster(short_folder)) as running:
         yield running
 
 
 @pytest.fixture
 def roles(folder: Path) -> Iterator[ClusterProcesses]:
     """A cluster without a supervisor: killed processes are not restarted."""
-    with ClusterProcesses(patient(folder)) as running:
+    with ClusterProcesses(init_cluster(folder)) as running:
         yield running
 
 

@@ -78,7 +78,7 @@ class Operator:
                     join(host, "trilith join TOKEN /srv/trilith --disk /mnt/a --disk /mnt/b")
 
     def s3(self, host):
-        """The function that sends a request with the first root key. It trusts only the first authority."""
+        """The function that sends a request with the first root key. It trusts only the first CA."""
         return self.hosts[host].https(self.usb / "public-ca.pem", self._key).s3
 
     def _fill(self, coding):

@@ -127,7 +127,7 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
 
 
 def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
-    """Uploads that fail take all space. The cluster has no other garbage, which could make room instead."""
+    """Uploads that fail take all space. The cluster has no other garbage, which could free space instead."""
     http, report = Http(cluster.access()), Report()
     put = partial(put_chunk, http)
     block_until(lambda: put("one").status == 201, logs=cluster.log_tails)

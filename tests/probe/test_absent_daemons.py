@@ -12,7 +12,7 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.local.create import ClusterOptions
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.replicas import replicas_on
 from tests.seeded import random_bytes
@@ -65,7 +65,7 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
 def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(folder: Path) -> None:
     """No disk is down long enough to count as absent, and no periodic scan is due."""
 
-    with ClusterProcesses(patient(folder, ClusterOptions(chunkds=4))) as roles:
+    with ClusterProcesses(init_cluster(folder, ClusterOptions(chunkds=4))) as roles:
         http, operator = Http(roles.access()), Http(roles.access(operator=True))
 
         def status() -> dict[str, Any]:

@@ -11,7 +11,7 @@ import pytest
 from chaos.faults import clocks, kills, partitions, pauses
 from chaos.faults.harness import RunLength
 from cluster.local.create import ClusterOptions
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.parts import SIM_SEED
 
 pytestmark = [pytest.mark.probe, pytest.mark.long, pytest.mark.seeded]
@@ -34,14 +34,14 @@ async def checked(preset, folder, target, faults=1, **options):
 
 
 async def test_a_paused_leader_serves_no_stale_read_and_loses_nothing(folder):
-    run = await checked(pauses, patient(folder), "leader", seconds=(6,), **LIGHT)
+    run = await checked(pauses, init_cluster(folder), "leader", seconds=(6,), **LIGHT)
     assert run.counts["direct reads answered"] >= 1  # by the leader before the pause: reads do reach it
     assert run.counts["direct reads"] > 100
 
 
 async def test_a_leader_without_a_majority_serves_nothing(folder):
     run = await checked(
-        partitions, patient(folder, ClusterOptions(transport="tcp")), "minority", seconds=(8, 8), **LIGHT
+        partitions, init_cluster(folder, ClusterOptions(transport="tcp")), "minority", seconds=(8, 8), **LIGHT
     )
     assert run.counts["reads sent to isolated members"] > 10
     assert run.counts["commits sent to isolated members"] > 10
@@ -49,17 +49,19 @@ async def test_a_leader_without_a_majority_serves_nothing(folder):
 
 
 async def test_corrupt_bytes_only_end_their_connection(folder):
-    run = await checked(partitions, patient(folder, ClusterOptions(transport="tcp")), "damage", seconds=(4, 4), **LIGHT)
+    run = await checked(
+        partitions, init_cluster(folder, ClusterOptions(transport="tcp")), "damage", seconds=(4, 4), **LIGHT
+    )
     assert run.counts["pieces damaged"] == run.counts["connections dropped for it"] >= 1
 
 
 async def test_a_wrong_clock_affects_only_timestamps(folder):
-    run = await checked(clocks, patient(folder), "one", seconds=4, **LIGHT)
+    run = await checked(clocks, init_cluster(folder), "one", seconds=4, **LIGHT)
     assert run.counts["jumps seen by the leader"] == 1
 
 
 async def test_a_start_with_a_wrong_clock_affects_only_timestamps(folder):
-    await checked(clocks, patient(folder), "restart", faults=2, seconds=1, **LIGHT)
+    await checked(clocks, init_cluster(folder), "restart", faults=2, seconds=1, **LIGHT)
 
 
 @pytest.mark.soak

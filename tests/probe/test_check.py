@@ -158,7 +158,7 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
     with roles:
         http = Http(roles.access())
         chunk: dict[str, str] = {}
-        for key in ("a/lost", "b/mended", "c/read"):
+        for key in ("a/lost", "b/repaired", "c/read"):
             before = chunk_files(folder)
             assert http("PUT", f"/objects/{key}", random_bytes(2 << 20)).status == 201
             (chunk[key],) = chunk_files(folder).keys() - before.keys()
@@ -176,7 +176,7 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         block_until(lambda: sum(disk["verifier"]["corrupt"] for disk in chunkds(roles) if disk["verifier"]) == 2)
         block_until(lambda: all(path.exists() and path.read_bytes() == valid for path in files[chunk["c/read"]]))
 
-        damage(*files[chunk["a/lost"]], files[chunk["b/mended"]][1])
+        damage(*files[chunk["a/lost"]], files[chunk["b/repaired"]][1])
         with ThreadPoolExecutor() as pool:  # they do not disturb each other's snapshots
             at_once = list(pool.map(check, [folder] * 3))
         assert {(one.returncode, one.stdout) for one in at_once} == {(0, f"{NOT_READ}\n3 chunks: no differences\n")}
@@ -186,7 +186,7 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         repaired = check(folder, "--read", "default/b", "--repair")
         assert repaired.returncode == 0, repaired
         assert repaired.stdout.splitlines() == [
-            f"default/b/mended version null: chunk {chunk['b/mended']} was corrupt on chunk-2, and is repaired",
+            f"default/b/repaired version null: chunk {chunk['b/repaired']} was corrupt on chunk-2, and is repaired",
             "read 3 replicas of default/b (6.0 MiB): 1 corrupt",
             "3 chunks: no differences are left",
         ]

@@ -1,5 +1,5 @@
-"""Coded buckets take 1.5 times their content, and survive what they promise: on one machine, and on three hosts with
-two disks each."""
+"""Erasure-coded buckets take 1.5 times their content, and survive what they promise: on one machine, and on three hosts
+with two disks each."""
 
 from contextlib import contextmanager
 from itertools import combinations, pairwise
@@ -10,7 +10,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
 from tests.driver import NEEDED, Http, wait
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.probe.three_hosts import disks, six_disks
 from tests.replicas import stored_sizes
 
@@ -57,7 +57,7 @@ class Objects:
 
 @pytest.mark.guarantee
 def test_writes_go_on_without_a_zone_and_take_the_usual_space_after_its_return(folder):
-    with LocalCluster(patient(folder, **QUICK_COLLECTION)) as cluster:
+    with LocalCluster(init_cluster(folder, **QUICK_COLLECTION)) as cluster:
         objects = Objects(Http(cluster.access()), [folder])
         cluster.run_command("bucket", "set", "default", "--coded", "2+1", "--dir", str(folder))
         objects.put("before", 2, 3 * MIB)

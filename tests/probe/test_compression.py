@@ -10,7 +10,7 @@ from chaos.harness.processes import ClusterProcesses
 from cluster.local.create import ClusterOptions
 from tests.api.core.compression.compressing import MIXED, NOISE
 from tests.driver import Http, trilith
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.probe.edges import EdgeProcess
 from tests.stored.releases import RELEASES, copy_program
@@ -46,7 +46,7 @@ def assert_compressed_and_readable(http):
 
 def test_old_programs_never_take_frames_for_content(folder):
     source = copy_program(OLD, folder.with_name("old"))
-    with ClusterProcesses(patient(folder, ClusterOptions(members=1))) as roles:
+    with ClusterProcesses(init_cluster(folder, ClusterOptions(members=1))) as roles:
         http = Http(roles.access())
 
         def restart(name, *, old):
@@ -93,7 +93,7 @@ def test_old_programs_never_take_frames_for_content(folder):
 
 @pytest.mark.simulated
 def test_compressed_objects_come_back_from_a_full_backup_and_from_the_disks(folder, tmp_path):
-    with LocalCluster(patient(folder)) as first:
+    with LocalCluster(init_cluster(folder)) as first:
         store_compressed(Http(first.access()))
         trilith("backup", "add", tmp_path, "--full", "--dir", folder)
     for member in ("meta-1", "meta-2"):

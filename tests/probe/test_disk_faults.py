@@ -13,7 +13,7 @@ from chaos.faults.disk_errors import SyscallFault
 from chaos.faults.harness import RunLength
 from chaos.harness.local_cluster import LocalCluster
 from metaraft.storage.member_folder import store_directory
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.metaraft.corruption import miscount_users
 from tests.polling import block_until
 from tests.probe.conftest import Http
@@ -33,15 +33,15 @@ pytestmark = pytest.mark.probe
 async def test_a_member_ends_after_one_disk_error_and_nothing_is_lost(
     folder: Path, target: str, fault: SyscallFault
 ) -> None:
-    report = await disk_errors.run(patient(folder), target, fault, seed=3, clients=4, say=print)
+    report = await disk_errors.run(init_cluster(folder), target, fault, seed=3, clients=4, say=print)
     assert (report.violations, report.lost, report.faults) == ([], 0, 1), report
     assert report.counts == {"members that ended": 1}
     assert report.acknowledged_writes > 10
 
 
 @pytest.mark.parametrize("target", ["one", pytest.param("all", marks=pytest.mark.long)])
-async def test_writes_are_refused_only_while_no_majority_has_room(folder: Path, target: str) -> None:
-    report = await full_disks.run(patient(folder), target, RunLength(1), seed=3, clients=4, say=print)
+async def test_writes_are_refused_only_while_no_majority_has_free_space(folder: Path, target: str) -> None:
+    report = await full_disks.run(init_cluster(folder), target, RunLength(1), seed=3, clients=4, say=print)
     assert (report.violations, report.lost, report.faults) == ([], 0, 1), report
     assert ("PUT 507" in report.outcomes) == (target == "all")
     left = [file.read_bytes() for file in (folder / "meta-3").rglob("*") if file.is_file()]
@@ -55,7 +55,7 @@ async def test_writes_are_refused_only_while_no_majority_has_room(folder: Path, 
 async def test_members_on_btrfs_survive_full_disks_too(folder: Path) -> None:
     try:
         report = await full_disks.run(
-            patient(folder), "all", RunLength(1), seed=3, clients=4, file_system="btrfs", say=print
+            init_cluster(folder), "all", RunLength(1), seed=3, clients=4, file_system="btrfs", say=print
         )
     except subprocess.CalledProcessError as error:
         if error.returncode != full_disks.MOUNT_FAILED_EXIT_CODE:
@@ -66,7 +66,7 @@ async def test_members_on_btrfs_survive_full_disks_too(folder: Path) -> None:
 
 
 def test_status_names_a_member_with_wrong_rows_and_the_command_that_replaces_it(folder: Path) -> None:
-    with LocalCluster(patient(folder)) as cluster:
+    with LocalCluster(init_cluster(folder)) as cluster:
         cluster.down()
         wrong = cluster.config.member[1]
         miscount_users(store_directory(cluster.config, wrong))

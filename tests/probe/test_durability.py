@@ -17,7 +17,7 @@ import pytest
 from chaos.harness.processes import ClusterProcesses
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.replicas import Place, Replica
 from tests.seeded import random_bytes
 
@@ -40,7 +40,7 @@ def roles(short_folder: Path, traces: Path) -> Iterator[ClusterProcesses]:
     names = [f"{kind}-{n}" for kind in ("meta", "chunk") for n in (1, 2, 3)]
     options = ["-D", "-f", "--seccomp-bpf", "-ttt", "-T", "-y", "-s", "0", "-e", CALLS]
     wrap = {name: [strace, *options, "-o", str(traces / f"{name}.trace")] for name in names}
-    with ClusterProcesses(patient(short_folder), wrap=wrap) as running:
+    with ClusterProcesses(init_cluster(short_folder), wrap=wrap) as running:
         assert Http(running.access())("PUT", "/objects/first", b"x").status == 201
         yield running
 

@@ -12,7 +12,7 @@ from tests.api.core.encryption import reader
 from tests.api.core.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS_DEFAULT, OTHER_CUSTOMER, S3, b64
 from tests.api.protocols.s3.signed_client import Client
 from tests.driver import Http, trilith
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 pytestmark = pytest.mark.probe
 
@@ -59,7 +59,7 @@ def spellings(value):
 @pytest.mark.guarantee
 def test_s29_no_file_has_plain_text_or_a_clients_key(folder):
     backup = folder.parent / "backup"
-    with ClusterProcesses(patient(folder)) as roles:
+    with ClusterProcesses(init_cluster(folder)) as roles:
         http = Http(roles.access())
         stored = {mode.name: store_objects(http, mode) for mode in MODES}
         send_key_in_failing_requests(http, roles.access())

@@ -23,7 +23,7 @@ from cluster.local.create import ClusterOptions
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import TIMEOUT_S, until
 from tests.probe.conftest import Http
 from tests.replicas import replicas_on
@@ -35,7 +35,7 @@ pytestmark = pytest.mark.probe
 @pytest.fixture
 def roles(folder):
     """A cluster for one test, which may damage it."""
-    with ClusterProcesses(patient(folder, ClusterOptions(transport="tcp"))) as running:
+    with ClusterProcesses(init_cluster(folder, ClusterOptions(transport="tcp"))) as running:
         yield running
 
 
@@ -44,7 +44,7 @@ async def test_the_history_stays_linearizable_while_each_kind_of_process_is_kill
     """Writes are acknowledged before and after each kill, however long that takes."""
     lines = []
     extent = RunLength(len(kills.KINDS))
-    report = await kills.run(patient(folder), "each", extent, seed=7, clients=4, say=lines.append, large=False)
+    report = await kills.run(init_cluster(folder), "each", extent, seed=7, clients=4, say=lines.append, large=False)
     assert (report.violations, report.lost, report.faults) == ([], 0, len(kills.KINDS)), (report, lines)
 
 

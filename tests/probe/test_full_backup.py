@@ -29,7 +29,7 @@ from metaraft.backup.runs import find_backup_record
 from tests.clients.other_stores import minio
 from tests.driver import NEEDED, TRILITH, join, trilith
 from tests.load import load_in_threads
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.replicas import replicas_below
 
@@ -226,7 +226,7 @@ def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
 @pytest.mark.clients
 def test_minio_frees_all_versions_of_a_removed_run_and_keeps_a_locked_one(folder, tmp_path, monkeypatch):
     with (
-        LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
+        LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
         minio(tmp_path) as store,
     ):
         use_keys(monkeypatch, store)
@@ -250,7 +250,7 @@ def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number
     destination = tmp_path / "saved"
     line = [*TRILITH, "backup", "add", destination, "--full", "--dir", folder]
     with (
-        LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
+        LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster,
         connect(cluster.config) as connection,
     ):
         record = partial(connection.call, find_backup_record, connection.admin.meta, str(destination))

@@ -17,7 +17,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import ClusterOptions
 from tests.driver import TRILITH
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 pytestmark = pytest.mark.probe
 
@@ -52,7 +52,7 @@ def back_up(folder, destination):
 @pytest.mark.parametrize(("count", "size"), [(100, MIB), (200, 5 * MIB), (3000, 64 * KIB)])
 def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
     destination = folder.parent / "backup"
-    with LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
+    with LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
         put(cluster, range(count), size)
         began = time.monotonic()
         back_up(folder, destination)
@@ -68,7 +68,7 @@ def test_a_second_run_sends_little_more_than_the_change(folder, count, size):
 @pytest.mark.bench
 def test_memory_does_not_grow_with_the_number_of_objects(folder):
     peaks = []
-    with LocalCluster(patient(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
+    with LocalCluster(init_cluster(folder, ClusterOptions(members=1, chunkds=1))) as cluster:
         for numbers in (range(10_000), range(10_000, 100_000)):
             put(cluster, numbers, 5000)
             run, peak = back_up(folder, folder.parent / f"backup-{numbers.stop}")

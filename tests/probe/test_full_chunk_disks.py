@@ -1,4 +1,4 @@
-"""Full disks of chunk daemons: what is refused, what works, and how soon deleted objects make room for others."""
+"""Full disks of chunk daemons: what is refused, what works, and how soon deleted objects free space for others."""
 
 import os
 import subprocess

@@ -69,11 +69,11 @@ def test_from_nothing_to_three_hosts_that_a_remote_client_reaches_over_tls(site,
         for server in (two, three):
             join(token, server, options=disks(server))
     shell = [*site.outside.enter, "sh", "-c", f'{curl_line(printed)} && echo "$AWS_CA_BUNDLE"']
-    authority = Path(subprocess.check_output(shell, cwd=tmp_path, env={"PATH": os.environ["PATH"]}, text=True).strip())
+    ca_cert = Path(subprocess.check_output(shell, cwd=tmp_path, env={"PATH": os.environ["PATH"]}, text=True).strip())
 
     assert sorted(disk["zone"] for disk in wait_safe(two)["chunkds"]) == sorted(one.address for one in first_three * 2)
     assert all((tmp_path / f"{server.address}-{name}" / "format").exists() for server in first_three for name in "ab")
-    data, clients = random_bytes(300_000), [server.https(authority, site.key) for server in site.servers]
+    data, clients = random_bytes(300_000), [server.https(ca_cert, site.key) for server in site.servers]
     for number in range(3):
         call(clients[number], "PUT", f"/default/{number}", data)
     one.lose()
@@ -163,9 +163,9 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
     assert load(others[-1].folder / FILE_NAME).s3.public_url == "https://s3.example.com"
     url = f"https://{one.address}:9000"
     assert f" --pinnedpubkey {key_pin(one.folder / 'tls')} {url}{CA_URL_PATH} " in curl_line(one.inviting.said)
-    authority = site.file("authority", Http(Access(url, "", ""))("GET", CA_URL_PATH, key=False).body)
+    ca_cert = site.file("authority", Http(Access(url, "", ""))("GET", CA_URL_PATH, key=False).body)
     for server in site.servers:
-        call(server.https(authority, one.root_key()), "PUT", f"/default/{server.address}", b"x")
+        call(server.https(ca_cert, one.root_key()), "PUT", f"/default/{server.address}", b"x")
 
 
 @pytest.mark.simulated

@@ -18,7 +18,7 @@ from cluster.local.create import ClusterOptions
 from tests import folders
 from tests.api.migration.importing.buckets import content, put, put_parts
 from tests.driver import TRILITH
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -43,8 +43,8 @@ def fill(client: S3Client) -> None:
 def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
     with (
         folders.short_folder() as folder,
-        LocalCluster(patient(folder / "s", ClusterOptions(members=1))) as one,
-        LocalCluster(patient(folder / "t", ClusterOptions(members=1))) as two,
+        LocalCluster(init_cluster(folder / "s", ClusterOptions(members=1))) as one,
+        LocalCluster(init_cluster(folder / "t", ClusterOptions(members=1))) as two,
     ):
         source, target = one.access(), two.access()
         environment = {

@@ -8,7 +8,7 @@ import trio
 from chaos.bench.bulk_load import BulkLoad
 from chaos.harness.processes import ClusterProcesses
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -41,7 +41,7 @@ def run_with_kills(roles, order):
 
 
 def test_each_key_gets_one_step_although_the_leader_and_the_steward_are_killed(tmp_path):
-    roles = ClusterProcesses(patient(tmp_path / "c"))
+    roles = ClusterProcesses(init_cluster(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
     load.grow_to(OBJECTS)
     load.install_on_members()

@@ -14,7 +14,7 @@ from metaraft.protocol.commands.locks import SetBucketLock, SetRetention
 from metaraft.protocol.commands.steward import ConfirmClock
 from metaraft.protocol.locks import BucketLock, Retention
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -38,7 +38,7 @@ def status(roles):
 
 
 def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
-    roles = ClusterProcesses(patient(tmp_path / "c"))
+    roles = ClusterProcesses(init_cluster(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
     load.grow_to(OBJECTS)
     load.install_on_members()
@@ -64,7 +64,7 @@ def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
 def test_nothing_expires_and_no_retention_ends_under_a_clock_ten_years_ahead(tmp_path):
     offset, members = clock_offset.ClockOffset(tmp_path / "clock"), ("meta-1", "meta-2", "meta-3")
     wrapped = dict.fromkeys((*members, "steward-1"), clock_offset.clock_offset_command(tmp_path / "clock"))
-    with ClusterProcesses(patient(tmp_path / "c"), wrap=wrapped) as roles:
+    with ClusterProcesses(init_cluster(tmp_path / "c"), wrap=wrapped) as roles:
         http = Http(roles.access())
         assert http("PUT", "/buckets/default/versioning", b'{"versioning": "enabled"}').status == 200
         assert http("PUT", "/objects/logs/a", b"data").status == 201

@@ -14,7 +14,7 @@ from cluster.local.create import ClusterOptions
 from cluster.ports import free_loopback_ports
 from tests.driver import Http
 from tests.load import load_in_threads
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -36,7 +36,7 @@ def storing(access: Access) -> Iterator[list[str]]:
 
 @pytest.mark.guarantee
 def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_path: Path) -> None:
-    with LocalCluster(patient(tmp_path / "c", ClusterOptions(transport="tcp"))) as cluster:
+    with LocalCluster(init_cluster(tmp_path / "c", ClusterOptions(transport="tcp"))) as cluster:
         folder = ["--dir", str(cluster.folder)]
         config = cluster.config
         with storing(cluster.access()) as stored:
@@ -63,7 +63,7 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
 
 @pytest.mark.simulated
 def test_one_member_grows_to_three_and_shrinks_again_while_objects_are_stored(tmp_path: Path) -> None:
-    with LocalCluster(patient(tmp_path / "c", ClusterOptions(members=1))) as cluster:
+    with LocalCluster(init_cluster(tmp_path / "c", ClusterOptions(members=1))) as cluster:
         folder = ["--dir", str(cluster.folder)]
 
         def states() -> dict[str, str]:

@@ -5,7 +5,7 @@ import trio
 
 from chaos.combined.notified_objects import NotificationWorkload
 from chaos.harness.local_cluster import LocalCluster
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.probe
@@ -18,7 +18,7 @@ WRITERS = 32
     [pytest.param(1_000, 1, marks=pytest.mark.guarantee), pytest.param(50_000, 3, marks=pytest.mark.soak)],
 )
 async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds):
-    cluster = LocalCluster(patient(folder))
+    cluster = LocalCluster(init_cluster(folder))
     faults = ["steward-1", "target down", "api-1", "leader", "target up"] * rounds
     async with cluster.running(), trio.open_nursery() as nursery:
         objects = NotificationWorkload(cluster.access(), seed=changes, rejected_share=0.002)

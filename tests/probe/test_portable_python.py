@@ -11,7 +11,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import Disk
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, pytest.mark.real_starts]
@@ -60,7 +60,7 @@ def _old_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_objects_are_stored_through_shared_memory_and_read(folder: Path) -> None:
     body = random_bytes(9_000_000)
-    with LocalCluster(patient(folder)) as cluster:
+    with LocalCluster(init_cluster(folder)) as cluster:
         http = Http(cluster.access())
         assert http("PUT", "/objects/large", body).status == 201
         assert http("GET", "/objects/large").body == body

@@ -10,7 +10,7 @@ from api.protocols.s3.protocol import xml
 from chaos.harness.processes import ClusterProcesses
 from cluster.local.create import ClusterOptions
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -53,7 +53,7 @@ def write(http, number):
 
 
 def test_many_clients_never_go_a_byte_over(folder: Path) -> None:
-    with ClusterProcesses(patient(folder, ClusterOptions(apis=2))) as roles:
+    with ClusterProcesses(init_cluster(folder, ClusterOptions(apis=2))) as roles:
         clients = [Http(roles.access(api=number % 2)) for number in range(CLIENTS)]
         assert clients[0]("PUT", "/buckets/default/quota", b'{"bytes_max": %d}' % BYTES_MAX).status == 200
         with ThreadPoolExecutor(CLIENTS) as pool:

@@ -12,7 +12,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.create import ClusterOptions
 from cluster.local.endpoints import read_endpoints
 from tests.driver import NEEDED, Http, trilith
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -58,7 +58,7 @@ def with_exiting(role, folder):
 
 
 def test_a_host_without_the_folder_of_a_disk_serves_and_names_the_disk(host):
-    patient(host.folder, ClusterOptions(members=1))
+    init_cluster(host.folder, ClusterOptions(members=1))
     host.up()
     host.down()
     done = start_without(host, "chunk-2")
@@ -71,7 +71,7 @@ def test_a_host_without_the_folder_of_a_disk_serves_and_names_the_disk(host):
 
 
 def test_a_host_without_a_quorum_is_ready_once_its_members_are_back(host, notified):
-    patient(host.folder, ClusterOptions(chunkds=1))
+    init_cluster(host.folder, ClusterOptions(chunkds=1))
     done = start_without(host, "meta-2", "meta-3")
     assert done.returncode == CommandExit.UNAVAILABLE
     assert "no quorum: no response from meta-2, meta-3" in done.stderr
@@ -88,7 +88,7 @@ def test_a_host_without_a_quorum_is_ready_once_its_members_are_back(host, notifi
     [("api.steward", "steward-1", True), ("api", "api-1", False), ("chunkd", "chunk-1", False)],
 )
 def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_path, role, name, serves):
-    patient(host.folder, ClusterOptions(members=1, chunkds=1))
+    init_cluster(host.folder, ClusterOptions(members=1, chunkds=1))
     done = start_without(host, env=with_exiting(role, tmp_path))
     assert done.returncode == (CommandExit.INCOMPLETE if serves else CommandExit.UNAVAILABLE)
     assert f"{name} keeps exiting, and last exited with code 70 (INTERNAL): out of order; see " in done.stderr
@@ -96,7 +96,7 @@ def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_
 
 
 def test_systemd_does_not_wait_for_the_hosts_that_start_later(host, notified):
-    patient(host.folder, ClusterOptions(chunkds=1))
+    init_cluster(host.folder, ClusterOptions(chunkds=1))
     file = host.folder / "cluster.toml"
     config = tomlkit.parse(file.read_text())
     for member in config["member"][1:]:

@@ -26,7 +26,7 @@ from tests.api.steward.replication.sites import ENABLED
 from tests.clients import other_stores
 from tests.clients.provisioning.provisioned import client
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = [pytest.mark.probe, pytest.mark.clients]
@@ -129,8 +129,8 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
     (folder.parent / "minio").mkdir()
     with ExitStack() as stack:
         stores = {"minio": stack.enter_context(other_stores.minio(folder.parent / "minio"))}
-        stores["second"] = stack.enter_context(LocalCluster(patient(folder.parent / "b"))).access()
-        first = stack.enter_context(LocalCluster(patient(folder)))
+        stores["second"] = stack.enter_context(LocalCluster(init_cluster(folder.parent / "b"))).access()
+        first = stack.enter_context(LocalCluster(init_cluster(folder)))
         s3, draw = versioned_bucket(first.access()), Random(1)
         copies = [versioned_bucket(access) for access in stores.values()]
         links = [stack.enter_context(linked(access.endpoint)) for access in stores.values()]
@@ -173,7 +173,7 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
 def test_other_stores_end_on_the_current_objects(folder, start):
     """Without versioning, and with the default checksum of this cluster."""
     (folder.parent / "other").mkdir()
-    with start(folder.parent / "other") as access, LocalCluster(patient(folder)) as first:
+    with start(folder.parent / "other") as access, LocalCluster(init_cluster(folder)) as first:
         region = "garage" if start is other_stores.garage else "us-east-1"
         s3 = versioned_bucket(first.access())
         with S3Client(access, region=region) as other:
@@ -193,7 +193,7 @@ def test_other_stores_end_on_the_current_objects(folder, start):
 @pytest.mark.bench
 @pytest.mark.parametrize("size", [1024, 16384])
 def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
-    """Prints the rates, so run it with -s. Both copy the same bucket to MinIO, and trust the system's authorities and
+    """Prints the rates, so run it with -s. Both copy the same bucket to MinIO, and trust the system's CAs and
     MinIO's. TRILITH_SMALL_OBJECTS sets the number of objects."""
     if not shutil.which("rclone"):
         pytest.skip("needs rclone on PATH")
@@ -203,7 +203,7 @@ def test_small_objects_over_https_beside_rclone(folder, monkeypatch, size):
         bundles = (Path("/etc/ssl/certs/ca-certificates.crt"), Path(minio.ca_file))
         (home / "bundle.pem").write_bytes(b"".join(one.read_bytes() for one in bundles if one.exists()))
         monkeypatch.setenv("SSL_CERT_FILE", str(home / "bundle.pem"))
-        first = stack.enter_context(LocalCluster(patient(folder)))
+        first = stack.enter_context(LocalCluster(init_cluster(folder)))
         s3, other = versioned_bucket(first.access()), stack.enter_context(S3Client(minio))
 
         def fill(start):

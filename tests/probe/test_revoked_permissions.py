@@ -17,7 +17,7 @@ from cluster.local.create import ClusterOptions
 from tests.api.protocols.iam.sdk import document, trust
 from tests.driver import Http
 from tests.folders import short_folder
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 pytestmark = pytest.mark.probe
 
@@ -67,7 +67,7 @@ def clients() -> Iterator[Clients]:
     """Clients of a cluster with several API processes and one object."""
     with short_folder() as folder:
         # Revoked keys fail by hundreds.
-        created = patient(folder / "c", ClusterOptions(apis=APIS), failed_login_s=0.001)
+        created = init_cluster(folder / "c", ClusterOptions(apis=APIS), failed_login_s=0.001)
         with ClusterProcesses(created) as roles:
             made = Clients(roles)
             made.s3[0].create_bucket(Bucket=BUCKET, ObjectOwnership="ObjectWriter")

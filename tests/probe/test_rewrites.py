@@ -16,7 +16,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import KIB, MIB
 from cluster.local.create import ClusterOptions
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import TIMEOUT_S, block_until
 from tests.replicas import stored_sizes
 
@@ -160,7 +160,9 @@ def kill_during_the_change(bucket):
 def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(
     folder, total_mib, record_property
 ):
-    cluster = LocalCluster(patient(folder, ClusterOptions(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
+    cluster = LocalCluster(
+        init_cluster(folder, ClusterOptions(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0)
+    )
     cluster.set_limits(repair_bytes_per_s=min(64 * MIB, total_mib * MIB // 10))  # slow enough for the kills
     with cluster:
         bucket = Bucket(cluster, total_mib)

@@ -11,7 +11,7 @@ import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
@@ -67,7 +67,7 @@ def lose_disk(cluster: LocalCluster, name: str) -> None:
 
 @pytest.mark.guarantee
 def test_a_lost_disk_is_replaced(folder: Path) -> None:
-    with filled(patient(folder)) as cluster:
+    with filled(init_cluster(folder)) as cluster:
         lose_disk(cluster, "chunk-2")
         for line in commands("A disk is lost"):
             run(cluster, line)
@@ -96,7 +96,7 @@ def test_a_corrupt_member_is_replaced(folder: Path) -> None:
 
 @pytest.mark.simulated
 def test_a_lost_quorum_is_recovered_from_the_last_member(folder: Path) -> None:
-    with filled(patient(folder)) as cluster:
+    with filled(init_cluster(folder)) as cluster:
         block_until(lambda: len({member["applied"] for member in cluster.status()["members"]}) == 1)
         for name in ("meta-1", "meta-2"):
             lose_disk(cluster, name)
@@ -141,7 +141,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
         run(here, re.sub(r"https://[^/]+", access.endpoint, line).replace("ACCESS_KEY", access.access_key))
 
     wait, target, back = commands("Switch to the second site")
-    with LocalCluster(patient(folder)) as first, LocalCluster(patient(folder.parent / "b")) as second:
+    with LocalCluster(init_cluster(folder)) as first, LocalCluster(init_cluster(folder.parent / "b")) as second:
         for cluster in (first, second):
             run(cluster, "trilith bucket add photos")
             run(cluster, "trilith bucket set photos --versioning")

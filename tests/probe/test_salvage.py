@@ -19,7 +19,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.ports import free_loopback_ports
 from tests import folders
 from tests.driver import Http, Running, trilith
-from tests.long_timeouts import patient, use_long_timeouts
+from tests.long_timeouts import init_cluster, use_long_timeouts
 from tests.polling import block_until
 from tests.seeded import random_bytes
 
@@ -51,7 +51,7 @@ def wait_refused_deletion(folder):
 def test_an_older_image_of_the_system_drive_frees_nothing(case):
     with folders.short_folder(folders.DISK) as system, folders.short_folder("/dev/shm") as drives:
         disks, objects = [drives / "a", drives / "b"], {f"/default/{n}": random_bytes(9000 << 4 * n) for n in range(3)}
-        folder = patient(system / "c", ClusterOptions(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
+        folder = init_cluster(system / "c", ClusterOptions(members=3, chunkds=2, apis=1, disks=tuple(map(str, disks))))
         subprocess.run(["cp", "-a", folder, system / "image"], check=True)
         with started(folder) as (http, _):
             assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}

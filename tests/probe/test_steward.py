@@ -14,7 +14,7 @@ from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
 from tests.driver import Http
-from tests.long_timeouts import patient, steward_stopped
+from tests.long_timeouts import init_cluster, steward_stopped
 from tests.polling import block_until
 from tests.probe.conftest import status_text
 from tests.seeded import random_bytes
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.probe
 @pytest.fixture(scope="module")
 def cluster(short_folder: Path) -> Iterator[LocalCluster]:
     """A cluster that deletes unreferenced chunks after two seconds, and keeps no trash."""
-    with LocalCluster(patient(short_folder, horizon_s=2, trash_s=0)) as made:
+    with LocalCluster(init_cluster(short_folder, horizon_s=2, trash_s=0)) as made:
         yield made
 
 

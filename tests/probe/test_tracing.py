@@ -8,7 +8,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.tracing.spans import VARIABLES
 from tests.cluster.tracing.collector import attributes, collecting
 from tests.driver import Http
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 pytestmark = pytest.mark.probe
 
@@ -18,7 +18,7 @@ TRACE, PARENT = "5c" * 16, "7e" * 8
 def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with collecting() as collector:
         monkeypatch.setenv(VARIABLES[0], collector.url)
-        with LocalCluster(patient(folder)) as cluster:
+        with LocalCluster(init_cluster(folder)) as cluster:
             http = Http(cluster.access())
             stored = http("PUT", "/objects/traced", b"x" * 100_000)
             missing = http("GET", "/objects/missing")

@@ -148,7 +148,7 @@ def test_a_restart_on_full_drives_serves_reads_and_deletes(drives, count, kind, 
         server.wait_for_writes()
 
 
-def test_deletes_make_room_for_writes_after_a_restart_on_a_full_drive(drives):
+def test_deletes_free_space_for_writes_after_a_restart_on_a_full_drive(drives):
     server = Server(drives, folders := mounted(drives, 1, "ext4", size=900 * MIB))
     with server.running():
         server.populate()

@@ -53,7 +53,7 @@ def test_the_backup_on_another_host_is_damaged(site):
         site.run("backup", "verify", folder, "--read", code=8, server=last)
     assert site.problem()["host"] == last.host.address
     assert "2 times" not in str(site.status()["reasons"])  # each additional failure would postpone a scheduled run
-    assert "mended 1 damaged file" in site.follow()
+    assert "repaired 1 damaged file" in site.follow()
     site.run("backup", "verify", folder, "--read", server=last)
 
 
@@ -126,15 +126,15 @@ def test_a_schedule_repeats_a_removal_without_an_additional_run():
 
 
 @pytest.mark.simulated
-def test_a_schedule_makes_room_on_a_full_destination():
-    def write_if_room(store, name, pieces, write=FolderStore.write):
+def test_a_schedule_frees_space_on_a_full_destination():
+    def write_if_free_space(store, name, pieces, write=FolderStore.write):
         if name.startswith("states/") and len([*store.files("runs")]) == 2:
             raise OSError(errno.ENOSPC, "No space left on device", str(folder / steward.ROOT))
         write(store, name, pieces)
 
     (site := Site()).start()
     folder = back_up(site, "--every=15s", "--keep=2")
-    FolderStore.write = write_if_room
+    FolderStore.write = write_if_free_space
     site.problem("No space left", "backup add")
     site.wait_ok()
 

@@ -83,7 +83,9 @@ def without_case(source, cases):
 @pytest.mark.slow
 def test_each_problem_with_a_command_has_a_case():
     nodes = [node for file in Path(__file__).parent.glob("test_*.py") for node in ast.walk(ast.parse(file.read_text()))]
-    cases = {tuple(_texts(one.args)) for one in nodes if isinstance(one, ast.Call) and ast.unparse(one.func) == "mends"}
+    cases = {
+        tuple(_texts(one.args)) for one in nodes if isinstance(one, ast.Call) and ast.unparse(one.func) == "repairs"
+    }
     missing = [
         f"{file.name}:{line} {command}"
         for file in sorted(Path(status.__file__).parent.glob("*.py"))

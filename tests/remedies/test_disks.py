@@ -143,7 +143,7 @@ def test_a_pack_could_not_be_compacted(site):
 
 
 @pytest.mark.simulated
-def test_room_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing():
+def test_free_space_ends_the_error_of_a_compaction_while_a_new_daemon_erases_nothing():
     (site := Site()).start(timings=QUICK_GARBAGE | {"trash_s": 3600})
     site.fail_in("chunk-1", Compaction, "_begin_job", OSError(errno.ENOSPC, "No space left on device"))
     site.put("k")
@@ -358,7 +358,7 @@ def test_replicas_share_a_drive(site):
 
 
 @repairs("mirrors", "no current mirror", "disk list")
-def test_no_drive_has_room_for_the_mirror(site):
+def test_no_drive_has_free_space_for_the_mirror(site):
     drives = start(site)
     for drive in drives[1:]:
         drive.free_bytes = 0

@@ -292,7 +292,8 @@ def print_new_credentials(
         return
     for name, value in made.items():
         if value and name != "warning":
-            click.echo(f"{name.replace('_', ' '):<13} {escape_for_terminal(value)}")
+            label = "permissions" if name == "rights" else name.replace("_", " ")
+            click.echo(f"{label:<13} {escape_for_terminal(value)}")
 
 
 def key_columns(access_key: KeyDetails) -> Iterator[str]:

@@ -47,8 +47,8 @@ class Call(msgspec.Struct):
 
     `admitted` maps the name of each bucket that the call was authorized for to its id. If a name later belongs to a
     different bucket, reads and commands are refused as if the bucket were missing. `owners` maps each bucket to the
-    account that owns what the call writes there. `authorization` holds the authorization decisions, and `notes` holds the
-    fields for the logs.
+    account that owns what the call writes there. `authorization` holds the authorization decisions, and `notes` holds
+    the fields for the logs.
 
     The deadline limits the wait for one read or commit, not their number. So each completed read or commit extends the
     deadline by the time that it took, up to `DEADLINE_EXTENSION_S_MAX` in total.

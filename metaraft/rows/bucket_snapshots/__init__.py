@@ -5,11 +5,12 @@ A version **ends** when it is overwritten or deleted. Each key starts with the k
 | kind | rest of the key | value |
 |---|---|---|
 | PAST | as VERSION | the `Version`, with the revision at which it `ended` |
-| `FORMER` | as VERSION, then a revision | `PreviousAttributes`: the version's tags, ACL and lock before that revision |
-| `FORMER` | the same, for the version 0 | `HeadRevisions`: the current and the null version of the key before that
+| `PREVIOUS` | as VERSION, then a revision | `PreviousAttributes`: the version's tags, ACL and lock before that revision
+|
+| `PREVIOUS` | the same, for the version 0 | `HeadRevisions`: the current and the null version of the key before that
 revision |
-| ENDED | revision | the key of the PAST row or `FORMER` row that this revision wrote |
-| ENDED | revision, `0x00` | the key of the `FORMER` row with `HeadRevisions` that this revision wrote |
+| ENDED | revision | the key of the PAST row or `PREVIOUS` row that this revision wrote |
+| ENDED | revision, `0x00` | the key of the `PREVIOUS` row with `HeadRevisions` that this revision wrote |
 | SNAPSHOT | revision | `Snapshot` |
 | LABEL | label | the revision of the snapshot |
 | KEPT | | `Usage` of all PAST rows, unless it is 0 |

@@ -67,7 +67,7 @@ def snapshot_span(snapshots: list[int], revision: int, ended: int) -> tuple[int,
 
 
 def is_needed_by_snapshot(rows: Reader, snapshots: list[int], row_key: bytes, ended: int) -> bool:
-    """Return whether any snapshot needs a preserved row (PAST or `FORMER`). `ended` is the revision that wrote the
+    """Return whether any snapshot needs a preserved row (PAST or `PREVIOUS`). `ended` is the revision that wrote the
     row."""
     version_row = row_key if row_key[0] == Kind.PAST else row_key[:-REVISION_BYTES]
     span = snapshot_span(snapshots, revision_from_row_key(version_row), ended)

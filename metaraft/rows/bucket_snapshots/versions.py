@@ -76,12 +76,13 @@ def decode_end_revision(value: bytes) -> int:
 
 
 def previous_attributes_key(version_row: bytes, changed: int) -> bytes:
-    """Return the key of the `FORMER` row that preserves a version's attributes from before the revision `changed`."""
+    """Return the key of the `PREVIOUS` row that preserves a version's attributes from before the revision `changed`."""
     return _ATTRIBUTES_PREFIX + version_row[1:] + changed.to_bytes(REVISION_BYTES)
 
 
 def first_attribute_change_after(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
-    """Return the `FORMER` row that the first change of a version's attributes after `revision` has written, or None."""
+    """Return the `PREVIOUS` row that the first change of a version's attributes after `revision` has written, or
+    None."""
     return rows.first(
         previous_attributes_key(version_row, revision + 1), prefix_range_end(_ATTRIBUTES_PREFIX + version_row[1:])
     )

@@ -88,7 +88,7 @@ def _trim_batch(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timel
 
 
 def _delete_preserved_row(counters: Counters, bucket: Bucket, row_key: bytes, snapshots: list[int]) -> None:
-    """Delete a preserved version (PAST row) or preserved attributes (`FORMER` row).
+    """Delete a preserved version (PAST row) or preserved attributes (`PREVIOUS` row).
 
     `snapshots` has the revisions of all snapshots of the bucket.
     """
@@ -110,8 +110,8 @@ def _delete_preserved_row(counters: Counters, bucket: Bucket, row_key: bytes, sn
 def erase_key_from_snapshots(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
     """Erase an object key from all snapshots and from the history, one batch at a time.
 
-    Each batch deletes the oldest preserved versions (PAST rows), after their preserved attributes (`FORMER` rows). The
-    key's `HeadRevisions` are deleted last, because readers rely on them while any PAST row is left.
+    Each batch deletes the oldest preserved versions (PAST rows), after their preserved attributes (`PREVIOUS` rows).
+    The key's `HeadRevisions` are deleted last, because readers rely on them while any PAST row is left.
 
     No live version is touched, so object lock needs no check. The oldest versions are deleted first and no older
     version remains. So no past state shows a version as current that was not current at that time.

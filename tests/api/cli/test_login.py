@@ -59,7 +59,7 @@ async def test_the_operator_port_is_used_only_if_it_responds_as_that_port() -> N
         assert "s3.public_operator=true" in refusal
 
 
-async def test_the_clusters_own_authority_is_trusted_only_by_its_pin() -> None:
+async def test_the_clusters_own_ca_is_trusted_only_by_its_pin() -> None:
     async with running_cluster(chunkds=1) as cluster:
         tls = cluster.config.path("tls")
         public.provide_certificate(tls, public.PublicAccess("https://127.0.0.1"), [])

@@ -266,9 +266,9 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
 
 
 def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path: Path) -> None:
-    context, authority = plain_certificates(tmp_path)
+    context, ca_cert = plain_certificates(tmp_path)
     with scripted(answering(200, b"hello"), tls=context) as script:
-        access = Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(authority))
+        access = Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))
         with Client(access) as client:
             assert client.call("GET", "/x").body() == b"hello"
 

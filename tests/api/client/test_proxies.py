@@ -59,7 +59,7 @@ def test_a_plain_request_names_the_source_to_the_proxy(monkeypatch):
 
 
 def test_https_goes_through_a_tunnel_and_verifies_the_source(monkeypatch, tmp_path):
-    context, authority = plain_certificates(tmp_path)
+    context, ca_cert = plain_certificates(tmp_path)
     inside = []
 
     def tunnel(sock, seen):
@@ -70,7 +70,7 @@ def test_https_goes_through_a_tunnel_and_verifies_the_source(monkeypatch, tmp_pa
 
     with scripted(tunnel) as proxy:
         monkeypatch.setenv("HTTPS_PROXY", f"http://a:b@127.0.0.1:{proxy.port}")
-        with SourceClient(Access(f"https://localhost:{proxy.port}", "AK", "SK", str(authority))) as client:
+        with SourceClient(Access(f"https://localhost:{proxy.port}", "AK", "SK", str(ca_cert))) as client:
             assert client.call("GET", "/box/a").body() == b"1"
     assert proxy.seen[0].head.startswith(b"CONNECT localhost:%d " % proxy.port)
     assert proxy.seen[0].header("Proxy-Authorization") == "Basic YTpi"

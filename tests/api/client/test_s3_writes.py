@@ -33,7 +33,7 @@ RESULTS = {
     "C1": "C1 C1 C1 C1 C2 C1 C1 C1  C2",
     "C2": "C2 C2 C2 C2 C2 C2 C2 C2  C2",
 }
-"""By the present retention. `!` needs the bypass, and `no` is refused until the present retention has ended."""
+"""By the current retention. `!` needs the bypass, and `no` is refused until the current retention has ended."""
 
 
 class Store:

@@ -158,8 +158,8 @@ def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(m
 
 
 def test_an_earlier_release_gets_the_secret_over_tls(tmp_path):
-    context, authority = plain_certificates(tmp_path)
+    context, ca_cert = plain_certificates(tmp_path)
     with scripted(EARLIER_RELEASE, answering(200), tls=context) as script:
-        with Client(Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(authority))) as client:
+        with Client(Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))) as client:
             client.send_json("POST", "/users", {})
         assert (script.seen[0].signed_with, script.seen[1].header("Authorization")) == ("AK:SK", "Bearer AK:SK")

@@ -114,8 +114,8 @@ def changes() -> Iterator[Case]:
         yield Case(caller, "POST", f"{prefix}/users", {"name": "b@b", "email": "b@example.org", **READ}, "new")
         yield Case(caller, "POST", f"{prefix}/users", {"name": "b@b"}, "again")
         key = {"access_key": "BKEY", "expires": "2999-01-01T00:00Z", **READ, "rights": ["all"]}
-        yield Case(caller, "POST", f"{prefix}/users/b%40b/keys", key, "more rights than the user")
-        yield Case(caller, "PUT", f"{prefix}/users/b@b", READ, "rights")
+        yield Case(caller, "POST", f"{prefix}/users/b%40b/keys", key, "more permissions than the user")
+        yield Case(caller, "PUT", f"{prefix}/users/b@b", READ, "permissions")
         yield Case(caller, "PUT", f"{prefix}/keys/%42KEY", {"active": False}, "inactive")
         yield Case(caller, "DELETE", f"{prefix}/keys/BKEY")
         yield Case(caller, "DELETE", f"{prefix}/users/%62%40b")

@@ -74,7 +74,7 @@ async def steward(root: Path, nodes: int = 3, zones: str = "") -> AsyncGenerator
 
 
 async def introduced(o: LocalOperations) -> None:
-    """Wait until every daemon has the present revision."""
+    """Wait until every daemon has the current revision."""
     with trio.fail_after(60):
         while True:
             deadline = trio.current_time() + 5

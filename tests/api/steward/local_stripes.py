@@ -1,4 +1,4 @@
-"""A coded bucket on real daemons, for tests of the steward and of the commands."""
+"""An erasure-coded bucket on real daemons, for tests of the steward and of the commands."""
 
 from contextlib import asynccontextmanager
 

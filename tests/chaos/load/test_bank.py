@@ -26,7 +26,7 @@ DEFECTS = {
     "reads stale values": "not strictly serializable",
     "takes stale snapshots": "not strictly serializable",
     "changes a snapshot": "has changed",
-    "reads the present under an alias": "lists the value",
+    "reads the current state under an alias": "lists the value",
     "keeps the source of a rename": "with the coins",
     "returns wrong bytes": "no client has sent",
 }
@@ -104,7 +104,7 @@ class Store:
             return reply(200, objects=[{"key": k, "etag": hashlib.md5(v).hexdigest()} for k, v in objects.items()])
         if name == BUCKET and self.is_wrong("reads stale values"):
             objects = objects | self.states[-5:][0]
-        if self.is_wrong("reads the present under an alias"):
+        if self.is_wrong("reads the current state under an alias"):
             objects = objects | self.buckets[BUCKET]
         return Response(200, {}, objects[key] + b"!" * self.is_wrong("returns wrong bytes"))
 

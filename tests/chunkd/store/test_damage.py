@@ -86,7 +86,7 @@ def test_no_flipped_bit_and_no_cut_changes_the_identity_of_a_disk(tmp_path):
 
 
 def test_what_an_earlier_release_writes_decides_and_gets_its_copy(tmp_path):
-    layout.format_disk(folder := tmp_path / "disk", "former-cluster", "0" * 32, disk=UnsyncedDisk())
+    layout.format_disk(folder := tmp_path / "disk", "old-cluster", "0" * 32, disk=UnsyncedDisk())
     facts = json.loads((folder / "format").read_bytes()) | {"cluster_id": CLUSTER}
     (folder / "format").write_text(json.dumps(facts) + "\n")
     (folder / "capacity").write_text("1000\n")

@@ -26,7 +26,7 @@ USER, PASSWORD = "store", "p@ss/word:1"
 
 
 def certificate(folder, name):
-    """Make NAME.pem: a certificate for 127.0.0.1 that is its own authority, and its key. Returns the certificate."""
+    """Make NAME.pem: a certificate for 127.0.0.1 that is its own CA, and its key. Returns the certificate."""
     line = ["req", "-x509", "-newkey", "rsa:2048", "-noenc", "-days", "2", "-subj", "/CN=store"]
     line += ["-addext", "subjectAltName=IP:127.0.0.1"]
     files = ["-keyout", folder / f"{name}.key", "-out", folder / f"{name}.crt"]

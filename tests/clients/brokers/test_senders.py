@@ -82,7 +82,7 @@ def test_a_wrong_password_is_named(broker):
     assert "not this one" not in raised.value.message
 
 
-def test_a_server_of_another_authority_gets_nothing(broker, tmp_path):
+def test_a_server_of_another_ca_gets_nothing(broker, tmp_path):
     for ca in (certificate(tmp_path, "other"), ""):
         with pytest.raises(Unavailable, match=r"(?i)certificate verify failed"):
             send(replace(broker.destination, ca=ca), b'"untrusted"')

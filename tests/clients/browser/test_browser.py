@@ -10,7 +10,7 @@ from chaos.harness.processes import ClusterProcesses
 from tests.clients.environments import environment
 from tests.driver import trilith
 from tests.folders import short_folder
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 
 HERE = Path(__file__).parent
 
@@ -18,7 +18,7 @@ HERE = Path(__file__).parent
 @pytest.mark.clients
 def test_a_browser_follows_links_and_uploads_with_presigned_urls_forms_and_cors() -> None:
     python = environment("browser", HERE / "requirements.txt")
-    with short_folder() as folder, ClusterProcesses(patient(folder / "c")) as roles:
+    with short_folder() as folder, ClusterProcesses(init_cluster(folder / "c")) as roles:
         access = roles.access()
         note = Path(folder, "a note.txt")
         note.write_text("for your eyes")

@@ -13,7 +13,7 @@ from chaos.harness.processes import ClusterProcesses
 from tests.clients.environments import environment
 from tests.driver import trilith
 from tests.folders import short_folder
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.polling import block_until
 from tests.probe.edges import EdgeProcess
 
@@ -39,7 +39,11 @@ def generate(site):
 @pytest.mark.clients
 def test_a_browser_reads_the_manual_through_an_edge():
     python = environment("console", HERE.with_name("console") / "requirements.txt")
-    with short_folder() as folder, ClusterProcesses(patient(folder / "c")) as roles, EdgeProcess(roles, "near") as edge:
+    with (
+        short_folder() as folder,
+        ClusterProcesses(init_cluster(folder / "c")) as roles,
+        EdgeProcess(roles, "near") as edge,
+    ):
         site, host = folder / "site", f"manual.s3-website.localhost:{edge.port}"
         pages, start = generate(site), f"http://{host}/"
         trilith("website", "manual", str(site), access=roles.access())

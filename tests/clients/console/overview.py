@@ -6,7 +6,7 @@ from itertools import pairwise
 
 from browser import Visitor, fetch
 
-NOTE_LABELS = """() => {
+NOTICE_LABELS = """() => {
   const { clearRect, fillText } = CanvasRenderingContext2D.prototype;
   Object.assign(CanvasRenderingContext2D.prototype, {
     clearRect(...all) { this.canvas.labels = []; clearRect.apply(this, all); },
@@ -94,7 +94,7 @@ def lose_a_host(visitor: Visitor) -> None:
 def read_time_axis(visitor: Visitor) -> None:
     """The labels are evenly spaced, on the screen and in time, for samples of a minute up to half an hour."""
     page, begin_s = visitor.page, 1_800_000_020
-    page.evaluate(NOTE_LABELS)
+    page.evaluate(NOTICE_LABELS)
     for span_s in (60, 100, 150, 1795):
         samples = [dict.fromkeys(FIELDS, 1) | {"at_s": begin_s + at_s} for at_s in range(0, span_s + 1, 5)]
         traffic = {"process": "api-1", "step_s": 3600, "samples": samples}

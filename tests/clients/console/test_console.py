@@ -19,7 +19,7 @@ from tests.clients.environments import environment
 from tests.driver import NEEDED, TRILITH, Http, Site
 from tests.driver.real import Drive
 from tests.folders import short_folder
-from tests.long_timeouts import patient, use_long_timeouts
+from tests.long_timeouts import init_cluster, use_long_timeouts
 from tests.polling import block_until
 
 HERE = Path(__file__).parent
@@ -40,7 +40,7 @@ def cause_events(roles: ClusterProcesses) -> None:
 def test_a_browser_walks_through_all_pages_of_the_console(objects: int) -> None:
     """The console sorts 10,000 names at first, so each size is above that."""
     python = environment("console", HERE / "requirements.txt")
-    with short_folder() as folder, ClusterProcesses(patient(folder / "c")) as roles:
+    with short_folder() as folder, ClusterProcesses(init_cluster(folder / "c")) as roles:
         access = roles.access()
         trio.run(create_filled_bucket, roles.config, "large", objects, 1)
         cause_events(roles)

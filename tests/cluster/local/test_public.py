@@ -45,7 +45,7 @@ def test_an_issued_certificate_is_valid_for_the_url_the_names_and_the_hosts(tmp_
     assert {file.name for file in tmp_path.iterdir() if file.stat().st_mode & 0o077} == {CERTIFICATE, CA_CERTIFICATE}
 
 
-def test_an_additional_host_changes_nothing_for_clients_and_a_new_authority_does(tmp_path: Path) -> None:
+def test_an_additional_host_changes_nothing_for_clients_and_a_new_ca_does(tmp_path: Path) -> None:
     public.add_certificate_names(tmp_path, ["10.0.0.1"])
     client, pin = trusting(tmp_path), public.key_pin(tmp_path)
     public.add_certificate_names(tmp_path, ["10.0.0.2"])
@@ -73,7 +73,7 @@ def test_a_certificate_for_clients_does_not_pass_as_that_of_a_node(tmp_path: Pat
         handshake(client, node.server_context, "meta-1")
 
 
-def test_the_certificate_of_the_operator_replaces_the_authority(tmp_path: Path) -> None:
+def test_the_certificate_of_the_operator_replaces_the_ca(tmp_path: Path) -> None:
     certificate, key = make_self_signed_certificate("own")
     (tmp_path / "both.pem").write_bytes(key + certificate)
     (tmp_path / "other.key").write_bytes(make_self_signed_certificate("other")[1])
@@ -96,7 +96,7 @@ def test_a_bad_name_is_refused_before_anything_is_written(tmp_path: Path, name: 
 
 @pytest.mark.parametrize("first", ["s3.example.com", "10.0.0.1"])
 @pytest.mark.parametrize("name", ["example.org", "example.com", "xs3.example.com", "2001:db8::1", "240.0.0.1"])
-def test_the_authority_cannot_certify_other_sites(tmp_path, first, name):
+def test_the_ca_cannot_certify_other_sites(tmp_path, first, name):
     public.add_certificate_names(tmp_path, [first])
     assert public.add_certificate_names(tmp_path, [name, "192.168.1.1"]) == [name]
     handshake(trusting(tmp_path), serving(tmp_path), "192.168.1.1")
@@ -114,7 +114,7 @@ def test_the_neighbours_of_the_first_host_can_join(tmp_path, host, later):
     handshake(trusting(tmp_path), serving(tmp_path), later)
 
 
-def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, monkeypatch):
+def test_a_ca_without_constraints_goes_on_certifying_any_name(tmp_path, monkeypatch):
     monkeypatch.setattr(public, "_build_name_constraints", lambda *_: public.x509.OCSPNoCheck())
     public.add_certificate_names(tmp_path, ["s3.example.com"])
     assert (public.add_certificate_names(tmp_path, ["example.org"]), public.permitted_names(tmp_path)) == ([], None)
@@ -122,7 +122,7 @@ def test_an_authority_without_constraints_goes_on_certifying_any_name(tmp_path, 
 
 
 @pytest.mark.parametrize(("days", "is_due"), [(20 * 365, True), (1.5, True), (100, True), (200, False), (397, False)])
-def test_a_certificate_renews_itself_and_keeps_its_pin_and_authority(tmp_path, monkeypatch, days, is_due):
+def test_a_certificate_renews_itself_and_keeps_its_pin_and_ca(tmp_path, monkeypatch, days, is_due):
     with monkeypatch.context() as patch:
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=days))
         public.add_certificate_names(tmp_path, ["s3.example.com"])

@@ -48,7 +48,7 @@ class Disk:
             await stream.send_raw(self.stored[start : start + 100_000])
 
     async def refuse(self, request: Request, stream: TransferStream) -> None:
-        raise Refused("DiskFull", "no room", limit={"disk_reserve_bytes": 5})
+        raise Refused("DiskFull", "no free space", limit={"disk_reserve_bytes": 5})
 
     async def rot(self, request: Request, stream: TransferStream) -> None:
         await stream.send_response(b"1000000")

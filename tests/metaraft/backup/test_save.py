@@ -32,7 +32,7 @@ from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key
 from metaraft.snapshot.copier import DatabaseCopy
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
-from tests.long_timeouts import PATIENT
+from tests.long_timeouts import LONG_TIMEOUTS
 from tests.metaraft.cluster import Members, cluster_folder, equal_rows, identity, members_of, running_members, soon
 from tests.polling import TIMEOUT_S, until
 
@@ -64,7 +64,7 @@ class Heard(ProgressListener):
 
 
 @pytest.fixture(autouse=True)
-def patient_status(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_status_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """A save has its own clock, and leaves out the members whose status is late."""
     monkeypatch.setattr("metaraft.protocol.client.STATUS_TIMEOUT_S", TIMEOUT_S)
 
@@ -237,7 +237,7 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
 
     It writes no bytecode: CPython 3.13.0 would leave a truncated file, and no later process could import that module.
     """
-    async with running_members(members=1, timings=Timings(**PATIENT)) as (members, client):
+    async with running_members(members=1, timings=Timings(**LONG_TIMEOUTS)) as (members, client):
         await fill(client, 1)
         with pytest.raises(OSError, match="No such file"):
             await saved(members, tmp_path / "nowhere" / "file")

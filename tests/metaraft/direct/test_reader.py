@@ -32,7 +32,7 @@ from metaraft.rows.lmdb import LMDB_MAJOR
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.storage.member_folder import store_directory
-from tests.long_timeouts import PATIENT
+from tests.long_timeouts import LONG_TIMEOUTS
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
 from tests.polling import TIMEOUT_S, until
@@ -41,7 +41,7 @@ from tests.seeded import random_bytes
 pytestmark = pytest.mark.probe
 
 QUERY = GetObject("b", "k")
-STABLE = Timings(**PATIENT)
+STABLE = Timings(**LONG_TIMEOUTS)
 """Most tests need one leader from their start to their end."""
 
 
@@ -154,7 +154,7 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
 
 async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -> None:
     """Followers may apply the write, and show it, before the leader has executed it."""
-    leader_stays = Timings(**PATIENT | {"leader_fallback_s": TIMEOUT_S})
+    leader_stays = Timings(**LONG_TIMEOUTS | {"leader_fallback_s": TIMEOUT_S})
     async with running(timings=leader_stays) as world:
         await world.wait_direct()
         followers = {1, 2, 3} - {world.writer.leader}
@@ -247,7 +247,7 @@ async def test_a_listing_has_the_last_write_and_the_leader_does_not_run_it(monke
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
     monkeypatch.setattr("metaraft.direct.reader.SLOW_PATH_BACKOFF_S", 0)
-    async with running(timings=Timings(**PATIENT | {"heartbeat_s": 0.45})) as world:
+    async with running(timings=Timings(**LONG_TIMEOUTS | {"heartbeat_s": 0.45})) as world:
         leader, direct = world.writer.leader, 0
         if role != "none":
             here.add(f"meta-{leader if role == 'leader' else leader % 3 + 1}")
@@ -291,7 +291,7 @@ async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_w
 
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
-    async with running(timings=Timings(**PATIENT | {"heartbeat_s": 0.45})) as world:
+    async with running(timings=Timings(**LONG_TIMEOUTS | {"heartbeat_s": 0.45})) as world:
         leader = world.writer.leader
         if role != "none":
             here.add(f"meta-{leader if role == 'leader' else leader % 3 + 1}")

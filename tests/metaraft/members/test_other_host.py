@@ -20,7 +20,7 @@ from cluster.local.create import ClusterOptions
 from cluster.ports import free_loopback_ports
 from tests.folders import short_folder
 from tests.load import load_in_tasks
-from tests.long_timeouts import patient
+from tests.long_timeouts import init_cluster
 from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
 from tests.metaraft.members.loaded_members import PAUSE_S, NewBuckets
 from tests.polling import TIMEOUT_S, until
@@ -36,7 +36,7 @@ PRINTED = re.compile(r"on the new host, run: trilith (member prepare .+), then s
 def config() -> Iterator[Config]:
     """A cluster whose processes use TLS."""
     with short_folder() as folder:
-        yield load(patient(folder / "here", ClusterOptions(chunkds=1, transport="tcp")) / FILE_NAME)
+        yield load(init_cluster(folder / "here", ClusterOptions(chunkds=1, transport="tcp")) / FILE_NAME)
 
 
 def _new_host(config: Config) -> Path:

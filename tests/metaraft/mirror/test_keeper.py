@@ -374,7 +374,7 @@ async def test_only_a_disk_of_this_cluster_on_another_drive_is_written(monkeypat
         assert not any((host.disk(number) / "mirrors").exists() for number in (1, 2, 3))
 
 
-async def test_a_mirror_on_the_own_drive_makes_room_for_its_successor_and_moves_to_another_drive(monkeypatch):
+async def test_a_mirror_on_the_own_drive_frees_space_for_its_successor_and_moves_to_another_drive(monkeypatch):
     def space(_, folder):
         return 1 << 30, 10 * MIB - sum(one.stat().st_size for one in folder.glob("mirrors/*[!l]/base"))
 

@@ -11,7 +11,7 @@ MIRROR = Path("/a/mirrors/one")
 
 
 @pytest.fixture(autouse=True)
-def patient(monkeypatch):
+def long_timeouts(monkeypatch):
     monkeypatch.setattr("metaraft.mirror.newer_state._SAVE_TIMEOUT_S", 120)
 
 

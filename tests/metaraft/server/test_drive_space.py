@@ -1,4 +1,4 @@
-"""What the operator reads about a drive without room."""
+"""What the operator reads about a drive without free space."""
 
 import os
 from pathlib import Path

@@ -39,7 +39,7 @@ def code(reports: HealthReports) -> str:
     return reports.growth_refusal.code if reports.growth_refusal else ""
 
 
-def test_growth_is_refused_only_while_no_majority_has_room() -> None:
+def test_growth_is_refused_only_while_no_majority_has_free_space() -> None:
     short, long = report("2.1", short=True), report("3.1", log_bytes=LIMITS.log_bytes_max + 1)
     assert code(weighed(report("2.1"), report("3.1"))) == code(weighed()) == ""
     assert code(weighed(short, report("3.1"))) == code(weighed(report("2.1"), long)) == ""
@@ -50,7 +50,7 @@ def test_growth_is_refused_only_while_no_majority_has_room() -> None:
     assert "member 3" in str(full.growth_refusal)
 
 
-def test_a_leader_without_room_hands_over_to_a_member_of_a_majority_with_room() -> None:
+def test_a_leader_without_free_space_hands_over_to_a_member_of_a_majority_with_free_space() -> None:
     others, lags = (report("2.1"), report("3.1")), {2: 5, 3: 1}
     assert weighed(*others).choose_next_leader(lags, 0) is None
     assert weighed(report("2.1", short=True), report("3.1"), short=True).choose_next_leader(lags, 0) is None
@@ -126,7 +126,7 @@ def behind(one):
     return msgspec.structs.replace(one, is_behind=True)
 
 
-def test_only_current_followers_with_room_and_of_this_release_send_snapshots():
+def test_only_current_followers_with_free_space_and_of_this_release_send_snapshots():
     assert weighed(report("2.1"), report("3.1")).snapshot_sources({2: 0, 3: 1000}) == (2,)
     for unfit in (report("2.1", short=True), report("2.1", level=3), behind(report("2.1")), report("2.0")):
         assert weighed(unfit, report("3.1")).snapshot_sources({2: 0, 3: 0}) == (3,)

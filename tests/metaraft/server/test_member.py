@@ -464,7 +464,7 @@ async def test_a_journal_that_ends_before_its_database_ends_the_member() -> None
 
 
 async def add_setting(client, name, size):
-    """Whether the database had room."""
+    """Whether the database had free space."""
     try:
         await client.commit(SetBucketSetting("a", name, bytes(size)), deadline=soon())
     except Unavailable as error:
@@ -474,7 +474,7 @@ async def add_setting(client, name, size):
     return True
 
 
-async def test_near_the_end_of_the_map_only_deletions_pass_and_they_make_room():
+async def test_near_the_end_of_the_map_only_deletions_pass_and_they_free_space():
     limits = msgspec.structs.replace(SMALL, map_bytes=3 << 20)
     async with running_members(members=1, limits=limits) as (members, client):
         await client.commit(new_bucket("a"), deadline=soon())

@@ -71,7 +71,7 @@ class GatedDatabase:
         self.applied = self.changes = 0
         self.state_time_ms = 0
         self.preallocated = Preallocation(1 << 20, 1 << 20)
-        self.rooms_asked = 0
+        self.space_checks = 0
         self.spent_s = 0.0
         self.calls: list[int] = []
         self.threads: list[threading.Thread] = []
@@ -87,7 +87,7 @@ class GatedDatabase:
 
     def preallocate(self) -> None:
         """No space can be allocated."""
-        self.rooms_asked += 1
+        self.space_checks += 1
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
         """Execute when the gate opens."""
@@ -226,7 +226,7 @@ async def test_without_space_commands_are_refused_and_with_space_accepted_again(
         refused = world.commit(2)
         await answered(refused)
         assert refused.refusal == ("unavailable", "NoSpace")
-        assert (world.database.rooms_asked, world.journal.last_index) == (1, last)
+        assert (world.database.space_checks, world.journal.last_index) == (1, last)
         assert world.loop.is_leader
         world.database.preallocated = plenty
         await answered(taken := world.commit(3))

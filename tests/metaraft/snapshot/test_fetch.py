@@ -242,7 +242,7 @@ async def test_a_member_turns_to_the_new_leader_only_when_the_previous_one_fails
         if slot == 2:
             return await leader.call(slot, method, body, deadline)
         asked.append(method)
-        raise Unavailable("CopyUnderWay" if len(asked) <= 10 else "NotConnected", "of the former leader")
+        raise Unavailable("CopyUnderWay" if len(asked) <= 10 else "NotConnected", "of the previous leader")
 
     lagging.fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)
     lagging.fetcher.set_needed(3, needed=True)
@@ -305,7 +305,7 @@ async def test_another_snapshot_is_fetched_from_its_start(
 @pytest.mark.parametrize(
     "wrong",
     [{"index": 1}, {"index": 0}, {"cluster_id": "another"}, {"size": 1 << 60}],
-    ids=["of the log's last entry", "of one before it", "of another cluster", "for which there is no room"],
+    ids=["of the log's last entry", "of one before it", "of another cluster", "for which there is no free space"],
 )
 async def test_a_snapshot_that_cannot_be_installed_is_not_read(
     leader: Leader, lagging: Lagging, wrong: dict[str, object], autojump_clock: trio.testing.MockClock
@@ -386,7 +386,7 @@ async def test_followers_are_asked_before_the_leader(leader, lagging, autojump_c
     async def call(slot, *rest):
         asked.append(slot)
         if slot != 2:
-            raise Unavailable("CopyFailed", "no room")
+            raise Unavailable("CopyFailed", "no free space")
         return await leader.call(slot, *rest)
 
     fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)

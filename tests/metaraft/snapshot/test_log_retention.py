@@ -71,7 +71,7 @@ def test_a_follower_keeps_what_its_leader_keeps_and_goes_on_as_the_next_leader(r
     assert cut(follower) == LAST
 
 
-def test_no_hold_keeps_more_than_there_is_room_for(retention):
+def test_no_hold_keeps_more_than_there_is_free_space_for(retention):
     assert cut(retention, most=500) == LAST - 500
 
 

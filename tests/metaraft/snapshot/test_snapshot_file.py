@@ -52,7 +52,7 @@ def test_what_a_full_disk_did_not_accept_is_not_hashed(tmp_path: Path) -> None:
         assert (sink.size, sink.blake3) == (5000, blake3(file.read()).hexdigest())
 
 
-def test_a_snapshot_without_room_is_refused(tmp_path: Path) -> None:
+def test_a_snapshot_without_free_space_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Unavailable, match="needs"):
         require_free_space(tmp_path, 1 << 60)
 

@@ -26,7 +26,7 @@ from metaraft.rows.schema import LEVEL
 from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.serve import COPY_FILE
 from tests.load import load_in_tasks
-from tests.long_timeouts import PATIENT
+from tests.long_timeouts import LONG_TIMEOUTS
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.members.loaded_members import run_replacement
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
@@ -159,7 +159,7 @@ async def test_a_member_that_was_down_for_more_than_the_tail_catches_up_by_a_sna
 @pytest.mark.real_starts
 async def test_a_stopped_follower_does_not_grow_the_leaders_memory_and_catches_up_by_a_snapshot() -> None:
     limits = msgspec.structs.replace(LIMITS, rpc_send_queue_bytes_max=4 * MIB)
-    async with running(limits, timings=Timings(**PATIENT)) as world:
+    async with running(limits, timings=Timings(**LONG_TIMEOUTS)) as world:
         leader = await world.leader()
         slot = leader % 3 + 1
         before = world.resident_bytes(leader)
@@ -289,7 +289,7 @@ async def test_a_member_that_missed_a_long_log_and_restarts_of_the_others_return
         await until(world.client.status, lambda found: max(one.log_bytes for one in found) < 130 * MIB)
 
 
-async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_room_for_the_log():
+async def test_no_client_is_refused_for_a_snapshot_that_outlasts_the_free_space_for_the_log():
     limits = msgspec.structs.replace(LIMITS, log_bytes_max=MIB, snapshot_bytes_per_s=64 * KIB)
     async with running(limits) as world:
         slot = await world.leader() % 3 + 1

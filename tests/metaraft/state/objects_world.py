@@ -91,7 +91,7 @@ class World(RuleBasedStateMachine):
         self.trash: Counter[tuple[Replicated, str]] = Counter()
         self.disks: dict[tuple[int, str], int] = {}  # (disk, chunk) -> highest seen
         self.horizon = 0
-        self.steward = (0, "")  # the present epoch, and its holder
+        self.steward = (0, "")  # the current epoch, and its holder
         self.renewed_ms = 0
         self.sent: list[tuple[bytes, Command, Result, int]] = []
         for number in DISKS[:3]:

@@ -307,7 +307,7 @@ def test_a_reported_deletion_is_void_if_the_chunk_was_referenced_since() -> None
     late_word = DropHolder(COPIES, chunk_id("x"), disk_id(1), horizon=horizon)
     metadata.do(put_chunks("k", ["x"], acks(1, 2, seen=horizon)))
     assert isinstance(metadata.do(late_word), Done)
-    assert holders(metadata, "x") == {1, 2}, "the disk got it anew"
+    assert holders(metadata, "x") == {1, 2}, "the disk got it again"
     delete_and_dereference(metadata, "k")
     assert isinstance(metadata.do(late_word), Done)
     assert holders(metadata, "x") == {1, 2}, "it is to be deleted once more"

@@ -123,16 +123,18 @@ def test_no_command_goes_over_and_a_member_that_flushes_late_decides_the_same(se
     draw, metadata, late, refused = Random(seed), with_bucket(disks=3), with_bucket(disks=3), 0
     for _ in range(300):
         command, before = random_command(metadata, draw), really_used(metadata)
-        room = None
+        free_space = None
         if hasattr(command, "body"):
-            room = metadata.ask(CheckQuota("b", command.key, command.size))
+            free_space = metadata.ask(CheckQuota("b", command.key, command.size))
         elif hasattr(command, "part"):
-            room = metadata.ask(CheckQuota("b", command.key, command.part.size, (command.upload_id, command.number)))
+            free_space = metadata.ask(
+                CheckQuota("b", command.key, command.part.size, (command.upload_id, command.number))
+            )
         sent = [envelope(command, metadata.next_key(), metadata.now_ms)]
         [result] = metadata.enter(sent)
         assert results(late.machine.apply(batch(late.now_ms, sent))) == [result]
         is_over = isinstance(result, Failed) and result.code == "QuotaExceeded"
-        assert room is None or (room == result if is_over else not isinstance(room, Failed))
+        assert free_space is None or (free_space == result if is_over else not isinstance(free_space, Failed))
         refused += is_over
         now = really_used(metadata)
         for quota in metadata.ask(GetQuotas("b")).quotas:

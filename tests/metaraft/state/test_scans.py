@@ -1,4 +1,4 @@
-"""Only the present holder of a slice stores its progress or drops its surplus replicas."""
+"""Only the current holder of a slice stores its progress or drops its surplus replicas."""
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.chunks import DropSurplusReplicas

@@ -159,7 +159,7 @@ def test_a_rename_keeps_all_but_the_revision_and_the_time(meta):
     assert sum(key[0] == Kind.ZERO for key, _ in meta.facts()) == 2, "only the replaced object's chunks are released"
 
 
-def test_a_rename_needs_room_only_if_the_source_stays():
+def test_a_rename_needs_free_space_only_if_the_source_stays():
     for versioning, code in (("off", None), ("suspended", None), ("enabled", "QuotaExceeded")):
         meta = filled(versioning)
         meta.do(SetQuota("bucket", "b", 1, 1))

@@ -84,7 +84,7 @@ def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):
     assert ("PRIVATE" in chain.read_text(), "PRIVATE" in certificate_to_trust(chain)) == (True, False)
 
 
-def test_a_token_leads_to_the_public_port_and_trusts_the_authority_of_the_cluster(tmp_path):
+def test_a_token_leads_to_the_public_port_and_trusts_the_ca_of_the_cluster(tmp_path):
     config = make_config(tmp_path, s3=S3Config(public_listen="0.0.0.0"))
     (folder := config.path(config.identity.tls)).mkdir(mode=0o700)
     add_certificate_names(folder, ["10.0.0.1"])

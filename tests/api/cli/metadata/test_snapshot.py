@@ -77,7 +77,7 @@ def test_a_restore_creates_a_new_cluster_and_reports_lost_keys(old: Path, tmp_pa
     assert "ClusterExists" in run("restore", old / "file", tmp_path / "new", code=CommandExit.REFUSED).stderr
 
     (tmp_path / "new" / FILE_NAME).rename(tmp_path / "new" / f".{FILE_NAME}.draft")  # as just before the end
-    assert restore(old, tmp_path / "new")["cluster_id"] != found["cluster_id"], "an interrupted restore starts anew"
+    assert restore(old, tmp_path / "new")["cluster_id"] != found["cluster_id"], "an interrupted restore starts again"
 
 
 def test_with_the_old_key_files_only_undecryptable_keys_are_lost(old: Path, tmp_path: Path) -> None:

@@ -27,20 +27,20 @@ def own(tmp_path):
     return files
 
 
-def test_the_cluster_issues_a_certificate_and_keeps_its_authority_until_told(tmp_path):
+def test_the_cluster_issues_a_certificate_and_keeps_its_ca_until_told(tmp_path):
     configure(tmp_path)
     assert "has no certificate" in run(tmp_path, "list").stderr
     assert "names    a.example\n" in run(tmp_path, "renew", "a.example").stdout
     assert load(tmp_path / FILE_NAME).s3.public_listen == "0.0.0.0"
-    authority = (tmp_path / "tls/public-ca.pem").read_bytes()
+    ca_cert = (tmp_path / "tls/public-ca.pem").read_bytes()
     assert "names    a.example, 192.0.2.1\n" in run(tmp_path, "renew", "192.0.2.1").stdout
-    assert (tmp_path / "tls/public-ca.pem").read_bytes() == authority
+    assert (tmp_path / "tls/public-ca.pem").read_bytes() == ca_cert
     assert "edge" not in run(tmp_path, "renew", "192.0.2.1").stderr
     assert "it is renewed automatically" in run(tmp_path, "renew").stdout
     renewed = run(tmp_path, "renew", "--new-ca")
     assert "names    a.example, 192.0.2.1\n" in renewed.stdout
     assert "Give each edge a new token" in renewed.stderr
-    assert (tmp_path / "tls/public-ca.pem").read_bytes() != authority
+    assert (tmp_path / "tls/public-ca.pem").read_bytes() != ca_cert
 
 
 def test_an_own_certificate_replaces_that_of_each_api_and_is_not_renewed_by_mistake(tmp_path, own):

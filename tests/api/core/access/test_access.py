@@ -387,7 +387,7 @@ async def test_a_change_between_decision_and_commit_voids_the_commit() -> None:
     await gated.authorizer.require("s3:PutBucketVersioning", "anns", "", ann, HERE)
     gated.share("s3:PutObject")
     await commit(gated.meta, SetVersioning("anns", "enabled"), ann)
-    assert ann.authority.confirmed
+    assert ann.authorization.confirmed
 
 
 async def test_a_change_during_a_long_upload_is_decided_within_the_deadline_of_its_commit(
@@ -406,7 +406,7 @@ async def test_a_change_during_a_long_upload_is_decided_within_the_deadline_of_i
     gated.share("s3:PutObject")
     commits = Commits(gated.meta, trio.current_time, 5)
     await commits.commit(SetVersioning("anns", "enabled"), commits.with_new_deadline(ann), None)
-    assert ann.authority.confirmed
+    assert ann.authorization.confirmed
 
 
 async def test_an_authorized_call_is_not_left_to_the_garbage_collector() -> None:

@@ -1,4 +1,4 @@
-"""Coded buckets over real chunk daemons, and damage to their fragments."""
+"""Erasure-coded buckets over real chunk daemons, and damage to their fragments."""
 
 from contextlib import asynccontextmanager, contextmanager
 
@@ -25,7 +25,7 @@ async def coded_operations(root, scheme=ErasureCoded(4, 2), zones=None, limits=L
 
 
 def stripes_of(o, found):
-    """The stripes of an object of one part, in order, with their present holders."""
+    """The stripes of an object of one part, in order, with their current holders."""
     [part] = found.version.body.parts
     return [o.meta.state.ask(GetStripes((ref.chunk_id,), part.scheme)).stripes[0] for ref in part.chunks]
 

@@ -27,7 +27,7 @@ async def test_the_pool_never_lends_more_than_its_limit() -> None:
 
 
 @pytest.mark.parametrize("mib", [24, 32, 256])
-async def test_downloads_leave_room_for_uploads_and_both_for_a_stripe(mib, autojump_clock):
+async def test_downloads_leave_capacity_for_uploads_and_both_for_a_stripe(mib, autojump_clock):
     pool = BufferPool(Limits(transfer_memory_bytes_max=mib * MIB), wait_s=1)
     current_caller.set("one caller")
     for size in (PIECE_BYTES, SMALL_BYTES):

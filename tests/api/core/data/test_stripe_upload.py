@@ -1,4 +1,4 @@
-"""Writes to coded buckets on real daemons."""
+"""Writes to erasure-coded buckets on real daemons."""
 
 import msgspec
 import pytest

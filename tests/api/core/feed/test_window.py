@@ -33,7 +33,7 @@ def test_keys_run_in_parallel_and_each_in_order():
     assert ([change.revision for change in taken(window)], window.cursor) == ([4], 3)
 
 
-def test_a_failing_key_holds_back_no_other_and_finished_changes_take_no_room():
+def test_a_failing_key_holds_back_no_other_and_finished_changes_take_no_free_space():
     window = window_of(["bad"])
     window.fail(window.take_next(0), 0)
     for change in changes(map(str, range(3 * CHANGES_MAX)), first=1):

@@ -154,7 +154,7 @@ async def test_if_parts_change_during_each_attempt_the_request_fails_at_the_dead
 async def parts_by_reference(
     o: LocalOperations, upload: Upload, count: int, data: bytes = random_bytes(7100)
 ) -> list[RequestedPart]:
-    """`count` parts of 1,000 bytes that reference one source object, each a byte further, so no body is sent."""
+    """`count` parts of 1,000 bytes that reference one source object, each a byte later, so no body is sent."""
     revision = (await o.put("source", data)).revision
     named = []
     for number in range(1, count + 1):

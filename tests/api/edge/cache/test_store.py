@@ -61,7 +61,7 @@ async def test_a_start_keeps_what_fits_and_touches_no_other_file(tmp_path):
     assert {file.name for file in tmp_path.glob("*/*")} == {"notes", names[0].hex(), names[1].hex()}
 
 
-async def test_the_cache_shrinks_to_leave_room_on_its_disk(tmp_path, monkeypatch):
+async def test_the_cache_shrinks_to_leave_capacity_on_its_disk(tmp_path, monkeypatch):
     before = CacheStore(tmp_path, GIB)
     for number in range(4):
         add(before, number)

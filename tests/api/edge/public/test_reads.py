@@ -24,7 +24,7 @@ SITE = "default.s3-website.localhost"
 
 
 @pytest.fixture(autouse=True)
-def _patient(monkeypatch):
+def _long_timeouts(monkeypatch):
     """A busy machine must not look like a silent origin."""
     monkeypatch.setattr(reads, "CURRENT_AFTER_POLL_S", 600)
     monkeypatch.setattr(reads, "SERVE_STALE_AFTER_S", 600)

@@ -104,7 +104,7 @@ async def test_a_lost_chunk_is_named_or_healed_and_the_last_whole_run_stays(tmp_
         said = (await site.command("check", code=8)).stderr
         assert f"has 1 of 2 lost chunks; `trilith backup check --repair --from {tmp_path} --dir" in said
         done = await site.command("backup", "check", "--repair", "--from", tmp_path, code=8)
-        assert "took 1 chunk" in done.stderr
+        assert "restored 1 chunk" in done.stderr
         await site.assert_readable("saved")
 
 

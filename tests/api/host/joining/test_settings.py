@@ -40,7 +40,7 @@ def test_https_stays_on_unless_the_file_names_its_keys(tmp_path):
     assert applied(tmp_path, "").s3 == replace(before, public_url="")
 
 
-def test_only_a_changed_file_needs_room_on_the_drive(tmp_path):
+def test_only_a_changed_file_needs_free_space_on_the_drive(tmp_path):
     (tmp_path / FILE_NAME).write_text(dump(OWN))
     before = applied(tmp_path, "copies = 2")
     for name in (FILE_NAME, APPLIED_FILE):

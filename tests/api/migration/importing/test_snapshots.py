@@ -1,4 +1,4 @@
-"""An import copies the present of a bucket, and says that it leaves out the past."""
+"""An import copies the current state of a bucket, and says that it leaves out the past."""
 
 import json
 

@@ -26,7 +26,7 @@ from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused
 
 
 @pytest.fixture(autouse=True)
-def no_authorities(monkeypatch):
+def no_cas(monkeypatch):
     """Each call to the issuer would else load all certificates of the system."""
     for name in ("SSL_CERT_FILE", "CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE"):
         monkeypatch.setenv(name, os.devnull)

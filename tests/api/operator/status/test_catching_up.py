@@ -20,8 +20,8 @@ async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch
         parse_command(command)
         fields.update(catch_up=CatchUp("log", 12_000))
         await cluster.shows("degraded", 0, "from the log, and has 12,000 entries left")
-        fields.update(catch_up=CatchUp("copy", 5, 1, GIB, 4 * GIB, "no room"))
-        await cluster.shows("degraded", 0, "from meta-1, and has received 25 %", "failed: no room")
+        fields.update(catch_up=CatchUp("copy", 5, 1, GIB, 4 * GIB, "no free space"))
+        await cluster.shows("degraded", 0, "from meta-1, and has received 25 %", "failed: no free space")
         fields.update(catch_up=CatchUp("check", 5, 1, GIB, 2 * GIB))
         await cluster.shows("degraded", 0, "is verifying the 2.0 GiB", "(50 % done)")
 

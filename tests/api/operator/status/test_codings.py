@@ -1,4 +1,4 @@
-"""What `trilith status` says about coded buckets."""
+"""What `trilith status` says about erasure-coded buckets."""
 
 from itertools import islice
 from unittest.mock import MagicMock
@@ -16,7 +16,7 @@ from tests.polling import until
 from tests.seeded import random_bytes
 
 
-async def test_the_status_shows_room_protection_and_what_cannot_be_read():
+async def test_the_status_shows_free_space_protection_and_what_cannot_be_read():
     async with watched() as seen:
         await seen.commit(SetScheme("default", ErasureCoded(2, 1)))
         await seen.shows(
@@ -53,7 +53,7 @@ async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():
 
 
 @pytest.mark.parametrize("coded_bytes", [900, 1100])
-def test_less_room_for_coded_objects_than_for_copies_is_explained(coded_bytes):
+def test_less_free_space_for_coded_objects_than_for_copies_is_explained(coded_bytes):
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
     facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
     _, line = islice(_layout_lines(facts), 2)

@@ -1,4 +1,4 @@
-"""The keys of an issuer are found by its discovery document, also behind a private authority and a bearer token."""
+"""The keys of an issuer are found by its discovery document, also behind a private CA and a bearer token."""
 
 import time
 from pathlib import Path
@@ -24,7 +24,7 @@ async def outcome(issuer: Issuer, folder: Path, **files: str) -> str:
         return error.code
 
 
-async def test_an_issuer_like_kubernetes_needs_its_authority_and_a_token(server, tmp_path: Path) -> None:  # noqa: F811
+async def test_an_issuer_like_kubernetes_needs_its_ca_and_a_token(server, tmp_path: Path) -> None:  # noqa: F811
     with running_issuer(server) as issuer:
         issuer.bearer = "secret"
         (tmp_path / "token").write_text("secret\n")

@@ -181,13 +181,13 @@ async def test_with_like_minio_a_listener_gets_the_metadata_that_it_may_read():
         await make_box(cluster)
         lister = await add_reader(cluster)
         responses, seen = [await listen(cluster, events), await listen(cluster, events, lister)], []
-        for room in ("replaced", "blue"):
-            await cluster.call("PUT", "/buckets/box/objects/open/a", b"", {"x-amz-meta-room": room})
+        for hall in ("replaced", "blue"):
+            await cluster.call("PUT", "/buckets/box/objects/open/a", b"", {"x-amz-meta-hall": hall})
         for response in responses:
             async with response.stream() as lines:
                 await anext(lines)
                 changed = [json.loads(one)["Records"][0]["s3"]["object"] for one in (await anext(lines)).splitlines()]
-            seen.append([one.get("userMetadata", {}).get("X-Amz-Meta-Room") for one in changed])
+            seen.append([one.get("userMetadata", {}).get("X-Amz-Meta-Hall") for one in changed])
         assert seen == [[None, "blue"], [None, None]]
 
 

@@ -41,7 +41,7 @@ WHOLE = "/bucket/key?uploadId=UPLOAD"
 
 @dataclass(frozen=True)
 class Example:
-    """A request. ETAG, LOCKED, FORMER, MARKER, UPLOAD and OTHER in target, body and headers are placeholders."""
+    """A request. ETAG, LOCKED, PREVIOUS, MARKER, UPLOAD and OTHER in target, body and headers are placeholders."""
 
     method: str
     target: str
@@ -72,7 +72,7 @@ async def prepare(s3: Caller) -> dict[str, str]:
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status == 200
     previous = await s3.call("PUT", "/bucket/gone", "content", {"x-amz-server-side-encryption": "AES256"})
-    words["FORMER"] = previous.headers["x-amz-version-id"]
+    words["PREVIOUS"] = previous.headers["x-amz-version-id"]
     words["MARKER"] = (await s3.delete("gone")).headers["x-amz-version-id"]
     words["UPLOAD"], words["OTHER"] = await s3.begin("key"), await s3.begin("gone")
     for number in (1, 2):
@@ -163,7 +163,7 @@ _MORE: dict[str, Example] = {
         "GET", "/bucket/key?attributes", headers={"x-amz-object-attributes": "ObjectParts,Checksum"}
     ),
     "PutObjectTagging": Example("PUT", "/bucket/key?tagging", TAGS.format("a")),
-    "UpdateObjectEncryption": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", OBJECT_KEY),
+    "UpdateObjectEncryption": Example("PUT", "/bucket/gone?encryption&versionId=PREVIOUS", OBJECT_KEY),
     "RestoreObject": Example("POST", "/bucket/cold?restore", RESTORE),
     "PutObjectAcl": Example("PUT", "/bucket/key?acl", headers={"x-amz-acl": "private"}),
     "PutObjectLockConfiguration": Example("PUT", "/bucket?object-lock", LOCK.format("")),

@@ -93,7 +93,7 @@ async def test_the_audit_webhook_goes_through_the_proxy(monkeypatch, closed, sch
 
 
 async def test_a_secure_audit_webhook_goes_through_a_tunnel(monkeypatch, tmp_path):
-    context, authority = plain_certificates(tmp_path)
+    context, ca_cert = plain_certificates(tmp_path)
 
     def tunnel(sock, seen):
         sock.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
@@ -103,7 +103,7 @@ async def test_a_secure_audit_webhook_goes_through_a_tunnel(monkeypatch, tmp_pat
 
     with scripted(tunnel, answering(407)) as proxy:
         monkeypatch.setenv("https_proxy", proxy.endpoint)
-        monkeypatch.setenv("SSL_CERT_FILE", str(authority))
+        monkeypatch.setenv("SSL_CERT_FILE", str(ca_cert))
         await _post_to_webhook(f"https://localhost:{proxy.port}/in", b"{}\n")
         with pytest.raises(Unavailable, match="the proxy has refused the connection: 407"):
             await _post_to_webhook(f"https://localhost:{proxy.port}/in", b"{}\n")

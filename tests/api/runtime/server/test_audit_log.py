@@ -56,7 +56,7 @@ async def written(log: AuditLog) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def test_reads_are_logged_on_request_and_leave_room_for_changes(tmp_path, monkeypatch):
+async def test_reads_are_logged_on_request_and_leave_capacity_for_changes(tmp_path, monkeypatch):
     monkeypatch.setattr("api.runtime.server.audit_log.QUEUE_MAX", 4)
     log, poll = AuditLog(AuditConfig(reads=True), tmp_path, "api-1"), request("GET")
     poll.notes.operation = "operator:status"

@@ -81,12 +81,12 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_revoked_one_and_no_f
 
         await until(lambda: "api-3 was revoked" in (third.meta.channel(1).failure or ""))
         assert own_recipient(third.config).open(files) is None
-        authority = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
+        ca_cert = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
         for file in filter(lambda file: file.is_file(), (first.folder / "m1").rglob("*")):
             with file.open("rb") as opened:
                 content = opened.read(1 << 22)
             assert SECRET.encode() not in content
-            assert authority not in content
+            assert ca_cert not in content
 
         registry = own_peer_check(second.config).current()
         await own_peer_check(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
@@ -177,11 +177,11 @@ async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_rep
         await second.follow()
         public.replace_ca_and_certificate(first.folder / "tls", ["s3.example"])
         await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
-        authority, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
+        ca_cert, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
         own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
         file.write_text(dump(replace(third.config, api=tuple(own))))
 
-        assert (await public_certificate_files(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == authority
+        assert (await public_certificate_files(second.config, second.meta, ["10.0.0.4"]))["public-ca.pem"] == ca_cert
         await third.follow()
         assert public.certificate_names(third.folder / "tls") == ["s3.example", "10.0.0.4"]
         assert load(file).api[2].tls_cert == "/etc/own.pem"

@@ -110,7 +110,7 @@ async def test_a_count_continues_after_a_restart_and_a_long_one_puts_off_the_nex
 
 
 @pytest.mark.slow
-async def test_one_short_chunk_costs_no_additional_pass(tmp_path, monkeypatch):
+async def test_one_under_replicated_chunk_costs_no_additional_pass(tmp_path, monkeypatch):
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
         nursery.start_soon(run)
@@ -122,7 +122,7 @@ async def test_one_short_chunk_costs_no_additional_pass(tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-async def test_a_short_chunk_is_not_taken_for_whole_when_its_daemon_stops_answering(tmp_path, monkeypatch):
+async def test_an_under_replicated_chunk_is_not_taken_for_whole_when_its_daemon_stops_answering(tmp_path, monkeypatch):
     have, restore = ChunkClient.has_chunks, Reconciler._restore_scan_findings
 
     async def refuse(node, *ids, **at):

@@ -129,7 +129,7 @@ async def test_a_deleted_replica_is_made_again(tmp_path: Path, has_count: bool) 
 
 
 @pytest.mark.parametrize("known_by_name", [True, False])
-async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
+async def test_under_replicated_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
 ) -> None:
     monkeypatch.setattr(scanner, "PAGE_MAX", 3)

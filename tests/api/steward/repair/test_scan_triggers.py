@@ -35,7 +35,7 @@ def after_count() -> ReplicaScanTriggers:
         pytest.param([node(silent=True), node()], True, True, id="responds again"),
         pytest.param([node(boot=b"2")], True, True, id="restarted"),
         pytest.param([node(short_dropped=1)], True, True, id="reports lost"),
-        pytest.param([node(state="full"), node()], False, True, id="room again"),
+        pytest.param([node(state="full"), node()], False, True, id="free space again"),
     ],
 )
 def test_changes_of_a_daemon(states: list[NodeState], if_whole: bool, if_short: bool) -> None:

@@ -13,7 +13,7 @@ from metaraft.protocol.model import RepairScan
 from metaraft.protocol.scans import SliceScan
 
 
-def test_only_the_search_for_short_chunks_may_read_stale_pages():
+def test_only_the_search_for_under_replicated_chunks_may_read_stale_pages():
     search, disks = RepairScan("restoring", "short"), DiskSet.of((), 0, math.inf)
     scans = (
         search,

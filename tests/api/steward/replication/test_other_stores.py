@@ -184,10 +184,10 @@ async def test_waiting_causes_no_fourth_upload_to_a_store_that_discards_each_but
 
 
 async def test_a_missing_key_costs_no_connection_and_a_connection_no_tls_context(tmp_path, monkeypatch):
-    (context, authority), made = plain_certificates(tmp_path), []
+    (context, ca_cert), made = plain_certificates(tmp_path), []
     monkeypatch.setattr(client, "tls_context", lambda ca, _: made.append(ca) or tls_context(ca, ""))
     async with mock_store(s3, context) as store:
-        destination = Destination(store.url, "key", "secret", authority.read_text())
+        destination = Destination(store.url, "key", "secret", ca_cert.read_text())
         remote = RemoteTarget(Target("far", "s3", store.url, bucket="data"), destination)
         for _ in range(2):
             for key in range(3):

@@ -113,7 +113,7 @@ def test_a_schedule_takes_one_snapshot_a_period_without_catching_up_and_removes_
     assert len(labels(meta)) == 5
 
 
-def test_snapshots_by_command_leave_room_for_the_schedules():
+def test_snapshots_by_command_leave_capacity_for_the_schedules():
     meta = with_bucket()
     meta.do(SetSchedules("b", (Schedule(HOUR_MS, SNAPSHOTS_MAX - 1),)))
     meta.do(AddSnapshot("b", "one"))

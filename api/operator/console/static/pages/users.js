@@ -54,7 +54,7 @@ const NEW_ROW = { resource: "", rights: ["read", "list"] };
 // choice `all` is not offered.
 function PermissionFields({ all, none, isNarrow = false, current }) {
   const [kind, setKind] = useState(isNarrow || current ? "some" : "all");
-  const [rows, setRows] = useState(current?.flatMap(({ buckets, rights }) => buckets.map((resource) => ({ resource, rights }))) ?? [NEW_ROW]);
+  const [rows, setRows] = useState(current?.flatMap((grant) => grant.buckets.map((resource) => ({ resource, rights: grant.rights }))) ?? [NEW_ROW]);
   return html`
     ${!current && html`
       <fieldset class="options">
@@ -65,12 +65,12 @@ function PermissionFields({ all, none, isNarrow = false, current }) {
       </fieldset>
     `}
     ${kind === "some" && html`
-      ${rows.map(({ resource, rights }, row) => html`
+      ${rows.map(({ resource, rights: permissions }, row) => html`
         <label>Bucket or folder
           <input name="resource" required=${rows.length === 1} defaultValue=${resource} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" />
         </label>
         <fieldset><legend>Allowed actions</legend><div class="choices">
-          ${PERMISSIONS.map(([value, text]) => html`<label><input type="checkbox" name=${`permissions-${row}`} value=${value} defaultChecked=${rights.includes(value)} /> ${text}</label>`)}
+          ${PERMISSIONS.map(([value, text]) => html`<label><input type="checkbox" name=${`permissions-${row}`} value=${value} defaultChecked=${permissions.includes(value)} /> ${text}</label>`)}
         </div></fieldset>
       `)}
       <button type="button" class="link" onClick=${() => setRows([...rows, NEW_ROW])}>Add a bucket or folder</button>
@@ -186,11 +186,11 @@ export function Users({ route, session }) {
     setTimeout(setDialog, 0, { made, next: isEmpty && name });
   }
   const row = (index) => {
-    const { name, rights, keys } = shown[index];
+    const { name, rights: permissions, keys } = shown[index];
     const used = keys.map((key) => key.used).filter(Boolean).sort().at(-1);
     return html`
       <td><a class="main name" href=${routeUrl(["users"], { show: name })}><${Icon} name="users" /><span>${name}</span></a></td>
-      <td class="wide"><span class="cut" title=${rights?.join("; ")}>${rights?.join("; ") || "none"}</span></td>
+      <td class="wide"><span class="cut" title=${permissions?.join("; ")}>${permissions?.join("; ") || "none"}</span></td>
       <td class="number">${keys.length}</td>
       <td class="time" title=${used && fullTime(used)}>${used ? relativeTime(used) : "never"}</td>
     `;

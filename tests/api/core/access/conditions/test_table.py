@@ -275,7 +275,7 @@ async def is_denied(scene: Scene, row: Row, ask: Ask) -> bool:
     assert answer.status != 500, answer.body
     if ask.service == "s3":
         return answer.status == 403 or b"<Code>AccessDenied</Code>" in answer.body
-    return answer.status == 403 and b"rights that the caller does not have" not in answer.body
+    return answer.status == 403 and b"permissions that the caller does not have" not in answer.body
 
 
 async def denies(scene: Scene, row: Row, action: str, ask: Ask, keys: Keys) -> bool:

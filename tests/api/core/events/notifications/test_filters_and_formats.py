@@ -66,13 +66,13 @@ async def test_a_receiver_for_minio_that_starts_after_its_rules_gets_minios_mess
             assert (await site.s3("PUT", "/default?notification", configuration(rules))).status == status
         assert site.inbox.connections == 0
         assert (await site.json("target", "set", "hook", "--format", "minio"))["format"] == "minio"
-        for room in ("red", "blue"):
-            await client("PUT", "/default/a/b", b"x", {"content-type": "audio/ogg", "x-amz-meta-room_id": room})
+        for hall in ("red", "blue"):
+            await client("PUT", "/default/a/b", b"x", {"content-type": "audio/ogg", "x-amz-meta-hall_id": hall})
         await site.cluster.start("steward-1")
         await site.delivery(lambda state: state["delivered"] >= 2)
         message = site.inbox.taken[-1].json
         assert (message["EventName"], message["Key"]) == ("s3:ObjectCreated:Put", "default/a/b")
         replaced, present = (record["s3"]["object"] for record in site.inbox.records)
         assert (present["key"], present["contentType"]) == ("a%2Fb", "audio/ogg")
-        assert present["userMetadata"] == {"X-Amz-Meta-Room_id": "blue", "content-type": "audio/ogg"}
+        assert present["userMetadata"] == {"X-Amz-Meta-Hall_id": "blue", "content-type": "audio/ogg"}
         assert "userMetadata" not in replaced

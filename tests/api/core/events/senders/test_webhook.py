@@ -105,8 +105,8 @@ async def test_a_silent_webhook_times_out(monkeypatch):
 
 
 async def test_tls_verifies_the_server_and_presents_the_certificate(tmp_path):
-    context, authority = plain_certificates(tmp_path)
-    ca, both = authority.read_text(), (tmp_path / "both.pem").read_text()
+    context, ca_cert = plain_certificates(tmp_path)
+    ca, both = ca_cert.read_text(), (tmp_path / "both.pem").read_text()
     context.load_verify_locations(cadata=ca)
     context.verify_mode = ssl.CERT_REQUIRED
     async with scripted(OK + b"Content-Length: 0\r\n\r\n", context=context) as (plain, opened):

@@ -54,7 +54,7 @@ ASSETS: dict[str, Any] = {
     "users": {
         "backup-user": {"secretKey": "backup-secret", "status": "enabled"},
         "reader": {"secretKey": "reader-secret", "status": "enabled"},
-        "former": {"secretKey": "former-secret", "status": "disabled"},
+        "retired": {"secretKey": "retired-secret", "status": "disabled"},
         "a user": {"secretKey": "spaces-secret", "status": "enabled"},
     },
     "groups": {
@@ -159,7 +159,7 @@ def test_users_keep_their_keys_and_permissions(
     ):
         assert allowed(target, key, secret, method, path) == expected, (key, method, path)
     with raises_code(Refused, "InvalidAccessKeyId"):
-        allowed(target, "former", "former-secret", "GET", "/box/x")
+        allowed(target, "retired", "retired-secret", "GET", "/box/x")
     again = json.loads(CliRunner().invoke(main, ["import", "iam", *line]).stdout)
     assert set(again["created"].values()) == {0}
     assert len(again["existing"]) == 15

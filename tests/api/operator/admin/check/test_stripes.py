@@ -1,4 +1,4 @@
-"""`trilith check` and `trilith backup check` on coded objects."""
+"""`trilith check` and `trilith backup check` on erasure-coded objects."""
 
 import msgspec
 import pytest

@@ -27,7 +27,7 @@ def test_a_body_of_mc_opens_only_with_its_secret():
             decrypt("another", body)
 
 
-async def test_no_key_is_derived_while_the_memory_limit_has_no_room(monkeypatch, autojump_clock):
+async def test_no_key_is_derived_while_the_memory_limit_has_no_free_space(monkeypatch, autojump_clock):
     monkeypatch.setattr(memory_budget, "limit", 256 * MIB)
     monkeypatch.setattr("cluster.machine.unreclaimable_bytes", lambda: 200 * MIB)
     with pytest.raises(Unavailable, match="memory limit"):

@@ -89,7 +89,7 @@ def document_errors(method: str, target: str, body: str) -> dict[str, Example]:
 def lock_read_errors(part: str) -> dict[str, Example]:
     return version_errors("GET", part) | {
         "InvalidRequest": Example("GET", f"/spare/key?{part}"),
-        "NoSuchObjectLockConfiguration": Example("GET", f"/bucket/gone?{part}&versionId=FORMER"),
+        "NoSuchObjectLockConfiguration": Example("GET", f"/bucket/gone?{part}&versionId=PREVIOUS"),
     }
 
 
@@ -246,7 +246,7 @@ EXAMPLES: dict[str, dict[str, Example]] = {
     | document_errors("PUT", "/bucket/key?encryption", OBJECT_KEY)
     | {
         "InvalidRequest": Example("PUT", "/bucket/key?encryption", OBJECT_KEY),
-        "KMS.NotFoundException": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", NO_KEY),
+        "KMS.NotFoundException": Example("PUT", "/bucket/gone?encryption&versionId=PREVIOUS", NO_KEY),
     },
     "RenameObject": {
         "PreconditionFailed": renaming("key", {"x-amz-client-token": "used", "x-amz-rename-source-if-none-match": "*"}),
