@@ -363,8 +363,8 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
 
-    # The console uses a second instance of the operator API, which also serves events, traffic and settings. The
-    # instance is built on first use.
+    # The console uses a second instance of the operator API, which has additional routes for events, traffic and
+    # settings. The instance is built on first use.
     more = [history_blueprint(events, name), traffic_blueprint(traffic, name), settings_blueprint(config)]
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
     subjects = ROUTE_PREFIXES | {b"events": (), b"traffic": (), b"settings": ()}

@@ -142,7 +142,8 @@ class _ExtraProcess:
             with trio.move_on_after(_DISK_WAIT_S):
                 await nodes.wait_for_first_status()
             services.cancel_scope.deadline = math.inf
-            # A trace may be running, and the first status arrived before any relay was usable.
+            # Wake the tasks that wait for tracing to start: `trilith trace` may already be running, and the first
+            # status of the chunk daemons arrived before any daemon could relay trace records.
             nodes.traced.unpark_all()
             services.start_soon(allow_idling, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
@@ -176,7 +177,8 @@ class _ExtraProcess:
         self._loop_cpu_s = time.thread_time()
         certificate, key = self._public_files
         while True:
-            # A TLS handshake makes the same blocking check.
+            # This file check blocks the event loop, which is acceptable because every TLS handshake makes the same
+            # check.
             if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240
                 with suppress(Refused):  # without the certificate, the main process serves the public port itself
                     self._channel.public_tls = Certificate(certificate, key).context

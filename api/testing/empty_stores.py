@@ -77,7 +77,8 @@ def main(*, like_minio: bool) -> None:
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)
     gc.enable()
-    # The paths of the Unix sockets inside it have a length limit.
+    # Use /tmp if the default temporary directory has a long path, because the paths of the Unix sockets inside it have
+    # a length limit.
     is_short = len(os.fsencode(tempfile.gettempdir())) < UNIX_PATH_BYTES_MAX - 40
     with tempfile.TemporaryDirectory(prefix="trilith-", dir=None if is_short else "/tmp") as parent:  # noqa: S108
         trio.run(
@@ -218,7 +219,7 @@ def _was_used(apps: Apps) -> bool:
 async def _wait_until_empty(apps: Apps, config: Config) -> None:
     """Wait until the store accepts writes, and delete its default bucket."""
     await apps.process.bucket_made.wait()
-    # There is no event to wait for.
+    # Poll, because no event signals that the disks are ready.
     while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110
         await trio.sleep(0.001)
     if not was_created_as_server(config):

@@ -25,7 +25,8 @@ from metaraft.protocol.iam.changes import AccessChanges, Subject
 from metaraft.protocol.model import Version
 
 _OUTDATED = -1
-"""A placeholder access revision that makes the next read or commit repeat all authorization decisions."""
+"""A placeholder for the access revision (the version of the access rules) that makes the next read or commit repeat all
+authorization decisions."""
 
 
 class AccessChangeSource(Protocol):
@@ -33,7 +34,8 @@ class AccessChangeSource(Protocol):
 
     @property
     def access_changes(self) -> AccessChanges:
-        """The highest access revision that a read has returned, and the changes that led to that revision."""
+        """The highest access revision (version of the access rules) that a metadata read has returned, and the changes
+        that led to that revision."""
 
 
 type Recheck[C] = Callable[[C], Awaitable[int]]
@@ -46,8 +48,8 @@ upload has a later deadline. And a reference cycle in each request causes garbag
 
 
 class AuthorizationState[C](msgspec.Struct):
-    """The authorization decisions of one call. They hold unless one of their `subjects` has changed after the access
-    revision `revision`.
+    """The authorization decisions of one call. They hold unless one of their `subjects` (the users, keys, buckets and
+    so on whose rules were used) has changed since `revision`, the version of the access rules.
 
     Code that reads rules for a decision must add their subjects. `confirmed` is true once a read or commit has shown
     that the decisions held after the call began.
@@ -101,7 +103,8 @@ class AuthorizationState[C](msgspec.Struct):
         self._rechecks.append(recheck)
 
     def is_unchanged(self, rules: AccessChangeSource, since: int) -> bool:
-        """Return whether no subject has changed after the access revision `since`, as far as this process knows.
+        """Return whether none of the users, keys and buckets that the decisions depend on has changed after the access
+        revision `since`, as far as this process knows.
 
         If so, all rules that were read since that revision were in force at the same moment.
         """

@@ -90,7 +90,7 @@ MISSING_OBJECT_CODES = ("NoSuchKey", "NoSuchVersion")
 
 @record
 class _CachedBucket:
-    """A bucket and its rules as of an access revision."""
+    """A bucket and its access rules, with the version of the access rules (`revision`) at which they were read."""
 
     row: Bucket
     rules: Rules
@@ -322,7 +322,7 @@ class Authorizer:
 
     @property
     def revision(self) -> int:
-        """The newest access revision that this process has seen."""
+        """The newest access revision (the version number of the cluster's access rules) that this process has seen."""
         return self._meta.access_revision
 
     def has_same_rules(self, bucket: str, since: int) -> bool:

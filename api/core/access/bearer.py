@@ -227,7 +227,8 @@ def reduce_to_signed_request(request: Request, claim: SignedFields, key: Request
         case "plain":
             return replace(request, headers=headers)
         case "encrypted":
-            # None instead of 0, because a handler might skip an empty body and not verify its tag.
+            # An empty body gets the length None instead of 0, because a handler might otherwise skip the body and not
+            # verify its authentication tag.
             length = max(0, (request.length or 0) - TAG_BYTES) or None
             return replace(request, headers=headers, body=_DecryptedBody(request.body, key), length=length)
 

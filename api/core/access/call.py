@@ -74,7 +74,8 @@ class Call(msgspec.Struct):
     bucket_tags: dict[str, Mapping[str, str]] = {}
     """The bucket tags that the call's authorization decisions have read, by bucket name."""
     context: Context = msgspec.field(default_factory=Context)
-    """The request context of the call's last authorization decision. Decisions about named keys reuse it."""
+    """The request context of the call's last authorization decision. Authorization decisions about named encryption
+    keys (KMS) reuse it."""
     guest_in: set[str] = set()
     """The names of the authorized buckets that belong to a different account than the principal. Empty for root."""
     recorded_client: str | None = None

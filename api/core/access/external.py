@@ -19,7 +19,8 @@ from cluster.ldap import normalize_dn
 from metaraft.protocol.iam.model import PATH_CHARACTERS_MAX
 
 EXTERNAL_USERS_LEVEL = 5
-"""The feature level that is needed for the IAM stand-ins of external users, and for policies from an issuer's token."""
+"""The feature level that is needed for IAM users and groups that represent LDAP or OpenID Connect users, and for
+policies from an issuer's token."""
 
 LDAP_PATH = "/ldap/"
 
@@ -101,7 +102,7 @@ def is_stand_in(name: str) -> bool:
 
 
 def is_stand_in_for(name: str, stored: str) -> bool:
-    """Return whether `stored` encodes an external user whom the IAM user `name` represents."""
+    """Return whether the IAM user `name` represents the LDAP or OpenID Connect user that `stored` encodes."""
     with suppress(ValueError, RecursionError):
         return stand_in_name(decode_user(stored)) == name
     return False

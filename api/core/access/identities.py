@@ -45,8 +45,8 @@ BUCKET_TAGS = "tagging"
 _PRINCIPAL_TAG = "aws:principaltag"
 
 _SEPARATOR = "\0"
-"""The separator between a stored policy's document and each of the principal incarnations that follow it. JSON cannot
-contain this character."""
+"""The separator between a stored policy's document and the unique ids of its principals, which follow the document.
+JSON cannot contain this character."""
 
 encode_setting = msgspec.msgpack.Encoder().encode
 _decode_acl = msgspec.msgpack.Decoder(Acl.__value__).decode
@@ -68,8 +68,8 @@ def compile_stored_policy(stored: str, kind: Kind, bucket: str = "") -> Policy:
 
 
 def encode_stored_policy(document: str, incarnations: tuple[str, ...]) -> str:
-    """Encode a bucket or trust policy for storage. The document and the incarnations of its principals form one value,
-    so that they change together."""
+    """Encode a bucket or trust policy for storage. The document and the unique ids of the users and roles that it lists
+    (`incarnations`) form one value, so that they change together."""
     return _SEPARATOR.join((document, *incarnations))
 
 

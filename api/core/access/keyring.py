@@ -31,7 +31,8 @@ from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
-"""How long a removed key may still work at feature level 1, and how long an external user is cached."""
+"""How long a removed access key may still work at feature level 1, and how long an LDAP or OpenID Connect user is
+cached."""
 
 CACHE_MAX = 1024
 """The maximum number of cached access keys. The oldest key is evicted first."""
@@ -268,9 +269,10 @@ class Keyring:
         self._generation += 1  # keeps a query that is still in progress from caching its stale result
 
     def _cached_until(self, parent: CachedKey) -> float:
-        """Return the time until which a session of this access key may be cached.
+        """Return the time until which temporary credentials created with this access key may be cached.
 
-        For an external user the time is short, because changes in the directory do not raise the access revision.
+        For an LDAP or OpenID Connect user the time is short, because changes in the directory do not invalidate the
+        cache.
         """
         return min(parent.expires_at, self._now() + CACHE_S) if parent.principal.external else parent.expires_at
 

@@ -53,7 +53,7 @@ class Principal:
     session: Session | None = field(default=None, repr=False)
     subjects: Subjects = field(default=(), repr=False, compare=False)
     sender: str = field(default="", compare=False)
-    """The user to whom admission control charges the principal's requests, with that user's `rates`.
+    """The name of the user whose fair share and rate limits (`rates`) the principal's requests count against.
 
     All keys and sessions of a user have the same sender, and no caller can choose it.
     """

@@ -373,7 +373,7 @@ class BufferPool:
 
     def _serve_waiters(self) -> None:
         queues = [queue for queue in self._queues if queue.length]
-        # If several queues start with the same caller, serve the queue that was served least recently.
+        # If the same caller is first in several queues, serve the queue that was served least recently.
         for queue in sorted(queues, key=lambda one: (self._held.get(one.next_to_serve()[0], 0), one.served_at)):
             while queue.length:
                 caller, loan = queue.next_to_serve()

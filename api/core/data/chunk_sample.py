@@ -13,8 +13,8 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 
 SAMPLE_RANGES = 17
-"""The number of id ranges that are sampled. It is prime, so that the ranges do not start where the stewards' slices
-start."""
+"""The number of chunk id ranges that are sampled. It is prime, so that these ranges do not start at the same ids as the
+ranges into which the stewards divide their work."""
 
 _ID_MAX = (1 << 8 * HASH_BYTES) - 1
 

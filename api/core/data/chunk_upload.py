@@ -326,7 +326,8 @@ class ChunkUpload(abc.ABC):
     def _start_put(self, node: ChunkClient, put: DiskPut) -> None:
         assert self._chunk is not None
         new, began = self._file_for_put(self._chunk, put), trio.current_time()
-        run = copy_context().run  # keeps the context, so that a replacement put counts for the same caller
+        # Keeps the context variables, so that a retry on another disk is charged to the same caller.
+        run = copy_context().run
         call = node.maybe_put_nowait(
             new,
             lambda error: run(self._on_call_finished, node, put, began, error),
@@ -356,7 +357,7 @@ class ChunkUpload(abc.ABC):
                     self._start_put_task(node, new, put, began, inf if self._usable else call.deadline)
                     return
                 self._chunk.buffer.prevent_reuse()  # the daemon may still read the shared memory
-                # Otherwise the error only means that `_cancel_transfers_at` cancelled the call.
+                # If no usable disks remain, DeadlineExceeded only means that `_cancel_transfers_at` cancelled the call.
                 failed = bool(self._usable) or error.code != "DeadlineExceeded"
             if failed:
                 self._record_error(node, put, error)

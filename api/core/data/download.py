@@ -97,7 +97,8 @@ class Download:
 
     async def _start_fetch(self) -> None:
         if self._stream is not None:
-            await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has finished
+            # The previous fetch may use the segment pages (`_pages`) until it has finished.
+            await self._stream.ended.wait()
         self._pages.rewind_to(self._offset)
         left = self._stop - self._offset
         self._buffers = await self._acquire_buffers(left)
@@ -208,7 +209,8 @@ class Download:
 
 
 class _BufferSink:
-    """A `Sink` for a small range, which collects all pieces in memory."""
+    """Collects all pieces of a small byte range in memory. Implements `Sink`, the consumer interface of chunk
+    readers."""
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []

@@ -46,7 +46,8 @@ class DecompressingSink:
         while self._error is None and (self._piece is not None or self._frames.has_content):
             try:
                 self._piece = self._piece or await self._frames.read(self._piece_bytes)
-            except Corrupt as error:  # deferred to `finish`, because the caller would blame a valid replica
+            # Raised later by `finish`; raising it here would make the caller mark a valid replica as corrupt.
+            except Corrupt as error:
                 self._error = error
                 break
             if not await self._sink.take(self._piece, linger_s):

@@ -34,7 +34,8 @@ SAMPLED_BYTES_MIN = 2 * _SAVINGS_DIVISOR * FRAME_BYTES
 def may_shrink(content: memoryview) -> bool:
     """Return whether the content may be worth compressing, which is the case if any frame in a sample shrinks.
 
-    The sample includes a frame from every run of frames that is long enough to save the required amount.
+    The sample is dense enough to include a frame from any sequence of consecutive frames that is long enough to save
+    the required amount.
     """
     compressor = zstandard.ZstdCompressor(_LEVEL)
     frames = _split_into_frames(content)

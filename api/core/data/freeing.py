@@ -1,7 +1,7 @@
 """Guards every deletion of replicas.
 
-Nothing is deleted while a drive may hold a newer state of the metadata (`metaraft.mirror.newer_state`), because that
-state may reference any replica.
+Nothing is deleted while a drive may hold a newer state of the metadata than the state in use
+(`metaraft.mirror.newer_state`), because that state may reference any replica.
 """
 
 import math

@@ -65,7 +65,8 @@ class UnderReplicationReporter:
             self._all_sent.unpark_all()
 
     def record_dropped_report(self) -> None:
-        """Record that a report was lost, so that the next report asks the steward to scan all chunks."""
+        """Record that a report of an under-replicated chunk was lost, so that the next report asks the steward to scan
+        all chunks."""
         self._nodes.dropped_reports += 1
         self._queued.set()
 
@@ -91,8 +92,8 @@ class UnderReplicationReporter:
             await self._all_sent.park()
 
     async def finish(self, wait_s: float) -> None:
-        """At shutdown, report all chunks that are queued or still in flight. If no daemon accepts the report, write a
-        flag to this host's disks.
+        """At shutdown, report all chunks that are queued or still in flight as under-replicated. If no daemon accepts
+        the report, write a flag to this host's disks, so that the steward scans all chunks.
 
         The report goes to all daemons concurrently, because there is no time to wait for a daemon that hangs.
         """
@@ -126,7 +127,9 @@ class UnderReplicationReporter:
                         ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s
                     )
                     zones.add(zone)
-                    if dropped:  # refresh the status, or this process would not see the flag until its next poll
+                    # Refresh the status, or this process would not see the daemon's lost-report flag until its next
+                    # poll.
+                    if dropped:
                         await self._nodes.read_status(node)
         return bool(zones)
 

@@ -143,7 +143,7 @@ class Nodes:
         self.queued_reports: dict[bytes, None] = {}
         self.dropped_reports = 0  # the number of lost under-replication reports that no daemon has been notified of yet
         self.is_extra = False  # an extra process reports its workers to the main API process, not to the daemons
-        # Woken whenever a daemon's status shows that somebody is reading a trace.
+        # Tasks that wait here are woken whenever a daemon's status shows that somebody is running `trilith trace`.
         self.traced = trio.lowlevel.ParkingLot()
         self.polls = PollSchedule(config.timings.reconnect_s, self._try_skip_poll)
         self._latencies = defaultdict[bytes, LatencyEstimate](
@@ -155,7 +155,7 @@ class Nodes:
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
-        # The time of the last real response, if polls were skipped since then.
+        # By daemon name: the time of its last actual response, if polls of that daemon were skipped since then.
         self._skipped_since: dict[str, float] = {}
         self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLL_DURATIONS_KEPT))
         self._status: dict[bytes, NodeStatus] = {}
@@ -465,7 +465,7 @@ class Nodes:
     async def _poll_until_disk_replaced(self, node: ChunkClient, first: bytes) -> bytes:
         """Poll the daemon until it reports a new registered disk, and return that disk's id."""
         logged, boot = "", b""  # `boot` is the daemon's boot id at the last check of its disk
-        # Wait, so that the daemon's own disk id overrides the configured one.
+        # Wait for the connection, so that the disk id that the daemon reports overrides the configured id.
         with trio.move_on_after(2 * self._timings.reconnect_s):
             await node.wait_connected()
         while True:
@@ -591,7 +591,7 @@ class Nodes:
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
         if before is not None and not set(status.pollers.heard).issuperset(before.pollers.heard):
-            record_activity()  # a poller has disappeared, so a steward may have exited while idle
+            record_activity()  # a process has stopped polling this daemon; it may be the steward, so leave idle mode
         self._status[node.disk_id] = status
         self._status_connection[node.disk_id] = connection
         if status.is_traced:

@@ -27,13 +27,14 @@ from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, scheme_for_
 _log = get_logger("writer")
 
 RENEWALS_WHEN_FULL = 4
-"""How many times uncommitted chunks are renewed within `timings.horizon_full_s` while a disk is nearly full.
+"""How many times the garbage collection protection of uncommitted chunks is renewed within `timings.horizon_full_s`
+while a disk is nearly full.
 
 This is enough even if a put took all of `timings.request_deadline_s` and one renewal fails.
 """
 
 _RENEW_MAX = 1000
-"""The maximum number of chunk ids in one renewal call to a daemon."""
+"""The maximum number of chunk ids in one call that asks a daemon to renew their protection from garbage collection."""
 
 type _StoredFile = tuple[ChunkUpload, DiskPut]
 

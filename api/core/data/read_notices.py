@@ -23,7 +23,8 @@ from cluster.limits import Timings
 from metaraft.protocol.model import Version
 
 INTERVAL_S = 1.0
-"""How long read notices are collected before they are sent to the daemons."""
+"""How long the ids of chunks that were read are collected before they are sent to the daemons, which then verify their
+replicas."""
 
 
 class ReadNotifier:
@@ -50,7 +51,7 @@ class ReadNotifier:
             self._has_notices.set()
 
     async def run(self) -> None:
-        """Send the collected read notices to the daemons until cancelled."""
+        """Send the ids of the chunks that were read to their daemons for verification, until cancelled."""
         while True:
             await self._has_notices.wait()
             await trio.sleep(INTERVAL_S)

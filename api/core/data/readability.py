@@ -34,7 +34,7 @@ Otherwise every call would fail for an object with very many chunks.
 """
 
 _BEGIN_SHARE = 0.2
-"""The fraction of a call's time limit after which no more objects are started."""
+"""The fraction of a call's time limit after which the readability check starts on no more objects."""
 
 type _FileOnDisk = tuple[bytes, bytes]
 """A replica or fragment on a disk: the disk's id and the file's id."""
@@ -57,7 +57,7 @@ class ReadabilityChecker:
         return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
 
     def has_chunks(self, version: Version) -> bool:
-        """Return whether the source version of a `SourceTargetPair` has chunks.
+        """Return whether the source version of a job's step (`SourceTargetPair`) is stored in chunks.
 
         The body's type alone does not decide this, because members of older releases return an `Inline` body for every
         source.

@@ -161,7 +161,7 @@ class Reader:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
-        # Smaller chunks are stored in packs, which are not read directly.
+        # Smaller chunks are stored together in pack files, which only the chunk daemon reads.
         may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX
         is_small = length == stop - start <= SMALL_BYTES
         if not (may_be_cached or is_small):

@@ -62,11 +62,12 @@ Filling the cache takes most of a daemon's CPU time, and a bulk load would evict
 """
 
 _RENEWED_AFTER_S = 1.0
-"""The age at which an upload starts the task that renews its chunks. Most uploads finish sooner."""
+"""The age at which an upload starts the task that keeps renewing its chunks' protection from garbage collection. Most
+uploads finish sooner."""
 
 _EARLY_CUT_CHUNKS_MAX = 3400
-"""The number of chunks after which an upload stops cutting chunks early, so that a part stays within its limit of 4,096
-chunk references.
+"""The number of chunks after which an upload stops storing partly filled chunks to free memory, so that a part stays
+within its limit of 4,096 chunk references.
 
 The size limit of the commit command may lower this number.
 """
@@ -169,7 +170,8 @@ class BodyReceiver:
             self._to_digest.pop()[0].release()
 
     def start_renewal_if_due(self) -> None:
-        """Start renewing the upload's chunks in the background, if the upload has been running for a long time."""
+        """Start the background task that keeps the upload's chunks from being garbage collected, if the upload has been
+        running for a long time."""
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
             self._shared.large_uploads.discard(self._pending)
@@ -292,7 +294,7 @@ class BodyReceiver:
             self._paced_bytes = MIB
         if not self._refs and self._renew_after < inf:
             self._shared.large_uploads.add(self._pending)
-        self._held_since = inf  # the small buffer must not be cut during the wait
+        self._held_since = inf  # the small buffer must not be stored as a partly filled chunk while this task waits
         length = self._cut_at = self._chunk_length()
         if self._announced is not None:
             length = min(length, self._announced - self._digest_until)
@@ -371,7 +373,7 @@ class BodyReceiver:
             taken: list[tuple[Buffer, int, int]] = []
             try:
                 await acquire_token(self._shared.digesting)
-                try:  # each turn digests all queued bytes, so that uploads finish one after another
+                try:  # digest all queued bytes once a thread is free, so that uploads finish one after another
                     taken, self._to_digest = self._to_digest, []
                     await in_thread(self._digest_all, views := [one.view[start:stop] for one, start, stop in taken])
                     self._digested += sum(map(len, views))

@@ -51,7 +51,8 @@ class RelayTopic:
         self._name = name
         self._age_s_max = age_s_max
         self._position = b"", 0
-        # Own messages not read back yet; needed because extra processes share this sender name.
+        # This process's messages that it has not read back yet. They are recognized by content, because extra API
+        # processes share this sender name.
         self._sent = deque[bytes](maxlen=8)
 
     async def exchange(self, body: bytes) -> list[bytes]:

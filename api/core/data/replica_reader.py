@@ -37,7 +37,8 @@ LINGER_S = 1.0
 """How long a connection to a daemon is kept open while the client accepts no data (not measured)."""
 
 _BUSY_LINGER_S = 0.1
-"""The shorter value of `LINGER_S` that applies when other requests may be waiting for a connection to the daemon."""
+"""How long a connection to a chunk daemon is kept open while the client accepts no data, if other requests may be
+waiting for a connection to that daemon."""
 
 type Fault = Literal["bad", "missing", "unreachable", "slow"]
 type ReadHolders = Callable[[], Awaitable[tuple[bytes, ...]]]

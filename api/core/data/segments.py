@@ -164,7 +164,7 @@ class SegmentPages:
         self._built_until = start  # the object offset up to which pages have been built
         self._todo: list[PartRange] = []
         self._ahead: deque[SegmentPage] = deque()
-        # Keeps two, because a reader may still be sending one page while it reads the next.
+        # The last two pages returned, because a reader may still be sending one page while it reads the next.
         self._returned: deque[SegmentPage] = deque(maxlen=2)
         match self._body:
             case Parts(parts):

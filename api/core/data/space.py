@@ -1,4 +1,5 @@
-"""One API process's cached view of the chunk space: its revision, its garbage collection horizon and its disks.
+"""One API process's cached view of the chunk store: the metadata revision, the revision up to which garbage may be
+collected, and the disks.
 
 The view may be slightly out of date, which is safe. A cached revision is a lower bound of the current revision, and the
 `seen` revision of an acknowledgement claims no more than that. At worst, the commit refuses the acknowledgement. The
@@ -80,7 +81,8 @@ class SpaceView:
             return known
         with trio.move_on_at(deadline) as waiting:
             await self._lock.acquire()
-        # Call anyway, so that the metadata client's error says why: no quorum, or a busy leader.
+        # The deadline has passed. Send the query anyway, so that the metadata client's error says why: no quorum, or a
+        # busy leader.
         if waiting.cancelled_caught:
             return (await self._meta.read(GetSpace(), deadline=deadline, trace_id=trace_id)).space
         try:

@@ -105,8 +105,8 @@ class StoredBody:
         return self.pending.prepare_commit()
 
     async def renew_after_refusal(self) -> None:
-        """Renew all chunks with the current revision after a commit was refused with PutAgain. Call `chunks` again
-        afterwards.
+        """Renew the garbage collection protection of all chunks with the current revision, after a commit was refused
+        with PutAgain. Call `chunks` again afterwards.
 
         Raises Unavailable (PutAgain) if some chunks have been deleted. Only the client could send their bytes again.
         """
@@ -301,8 +301,8 @@ class Writer:
             await self._buffers.trim()
 
     def _free_memory(self, waiting: int = 1) -> None:
-        """Free one buffer for each waiting transfer, by cancelling the oldest stragglers or by cutting slowly filling
-        chunks early."""
+        """Free one buffer for each waiting transfer, by cancelling the oldest leftover writes of chunks that are
+        already durable, or by storing slowly filling chunks before they are full."""
         for straggler in list(islice(self._stragglers, waiting)):
             del self._stragglers[straggler]
             straggler.cancel_transfers_soon()

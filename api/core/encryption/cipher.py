@@ -52,7 +52,8 @@ type PartList = Sequence[tuple[int, int]]
 """The number and size of each part of an object, in order."""
 
 type StoredContent = bytes | Sequence[ChunkRef]
-"""The stored content that a part's seal covers: the ciphertext of an inline body, or the part's chunk references."""
+"""The stored content that is authenticated together with a part's encrypted key: the ciphertext of an inline body, or
+the part's chunk references."""
 
 _AES_BLOCK_BYTES = 16
 _MD5_BYTES = 16
@@ -90,7 +91,8 @@ class PartKey:
 
 
 class PartSecret(NamedTuple):
-    """The decrypted contents of a part's seal: the part's key, and the digests of its plaintext."""
+    """The secrets that are stored encrypted with each part of an object: the part's key, and the digests of its
+    plaintext."""
 
     key: PartKey
     md5: bytes
@@ -118,8 +120,8 @@ class ObjectKey:
         self._unseal_cache: dict[str, tuple[bytes, bytes, bytes]] = {}
 
     def _unseal(self, purpose: str, sealed: bytes, associated: bytes) -> bytes:
-        """Decrypt a seal with this key. The last result for each purpose is cached, and reused if the inputs are the
-        same."""
+        """Decrypt and authenticate a value that was encrypted with this object key. The last result for each purpose is
+        cached, and reused if the inputs are the same."""
         last = self._unseal_cache.get(purpose)
         if last is None or last[0] != sealed or last[1] != associated:
             last = self._unseal_cache[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
@@ -210,8 +212,8 @@ class PartWriteAttempt:
     def finish(
         self, size: int, stored_content: StoredContent, md5: bytes, checksums: Checksums
     ) -> tuple[bytes, Checksums, bytes]:
-        """Return the MD5, the checksums and the seal to store in the part's metadata row, given the digests of the
-        part's plaintext."""
+        """Return the MD5, the checksums and the encrypted part key to store in the part's metadata row, given the
+        digests of the part's plaintext."""
         key = self._object_key
         sealed = key.seal_part(
             self._number, size, stored_content, PartSecret(self.key, md5, encode_pairs(checksum_values(checksums)))
@@ -243,7 +245,7 @@ def has_hidden_checksums(checksums: Checksums) -> bool:
 
 
 def checksum_values(checksums: Checksums) -> dict[str, bytes]:
-    """Return the checksum values by algorithm, in the form in which a seal stores them."""
+    """Return the checksum values by algorithm, in the form in which they are encrypted together with a part's key."""
     return {algorithm: checksum.value for algorithm, checksum in checksums.items()}
 
 

@@ -53,7 +53,8 @@ class ChangeHandler(Protocol):
 
 
 type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[ChangeHandler]]
-"""A function that opens the handler for one generation of a subscription. It is called again after an error."""
+"""A function that opens the handler that delivers a subscription's changes. It is called again after an error, and when
+the subscription's generation (its version number) changes."""
 
 
 class _Signal:
@@ -72,8 +73,8 @@ class _Signal:
 
 
 class FeedFollower:
-    """Reads a change feed and delivers its changes for one generation of a subscription, on behalf of the steward of
-    one lease epoch."""
+    """Reads a bucket's change feed and delivers the changes for one subscription. It is replaced when the
+    subscription's generation (its version number) or the epoch of the steward's lease changes."""
 
     def __init__(
         self,

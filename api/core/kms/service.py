@@ -49,7 +49,8 @@ _log = get_logger("access")
 
 @dataclass(slots=True)
 class _CachedNamedKey:
-    """A cached named key as of an access revision, with the key material that has been decrypted so far."""
+    """A cached KMS key with the version of the access rules (`revision`) at which it was read, and the key material
+    that has been decrypted so far."""
 
     key: NamedKey
     revision: int
@@ -181,7 +182,7 @@ class KeyService:
 
     async def _unseal(self, known: _CachedNamedKey, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
         key, version = known.key, known.key.wrapping_version(wrapped)
-        assert version is not None, "`_require` has checked that the key version exists"
+        assert version is not None, "the authorization of the key has checked that the key version exists"
         if key.vault is None:
             return unseal(self._key_material(known, version), purpose, wrapped.sealed, associated)
         try:

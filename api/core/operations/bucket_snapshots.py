@@ -83,7 +83,8 @@ class Snapshots:
                 "OutsideHistory",
                 f"the bucket {bucket!r} {reason}, so its state at {iso_time(time_ms)} is not available{other}",
             )
-        await commit(self._meta, Touch(), call)  # a point in time is only readable once the log has a later entry
+        # Append an empty log entry: a point in time is only readable once the Raft log has a later entry.
+        await commit(self._meta, Touch(), call)
         return found.past.bucket, Point(time_ms=time_ms), time_ms
 
 

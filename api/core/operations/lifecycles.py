@@ -28,8 +28,8 @@ from metaraft.protocol.results import ObjectRestored
 
 PLAN_STEPS_MAX = 20
 PLAN_ROWS_MAX = 10_000
-"""The maximum number of rows that one page of a plan examines. Together with `PLAN_STEPS_MAX`, it bounds the duration
-of a request."""
+"""The maximum number of rows that one page of a lifecycle dry run examines. Together with `PLAN_STEPS_MAX`, it bounds
+the duration of a request."""
 
 
 class Lifecycle(NamedTuple):

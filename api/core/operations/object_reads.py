@@ -46,7 +46,7 @@ _RELOOKUP_TIMEOUT_S = 5.0
 """The timeout for looking up a version again during a download. After a timeout, the download retries the lookup."""
 
 type NeededParts = Literal["content", "bytes", "checksums", "headers"]
-"""Which parts of a version a response needs. `open_content` means both its bytes and its checksums."""
+"""What a response needs of an object version. The value "content" means both its bytes and its checksums."""
 
 
 @record

@@ -86,7 +86,8 @@ class Replications:
         return failures
 
     async def differences(self, bucket: str, call: Call) -> list[tuple[str, Difference]]:
-        """Return the first findings of each kind from the latest verifications, each with its target.
+        """Return the first differences of each kind that the latest comparisons of the bucket with its replication
+        targets have found, each with its target.
 
         Only an operator gets the keys that exist only at the target, because they may belong to another account.
         """
@@ -105,7 +106,8 @@ class Replications:
         await commit(self._meta, RequestLinkCheck(bucket), call)
 
     async def verify(self, command: VerifyLinks, call: Call) -> None:
-        """Begin or cancel a verification. Raises Refused (NoSuchBucket, NoSuchRule, InvalidArgument, LevelTooLow)."""
+        """Begin or cancel a comparison of a bucket with its replication targets. Raises Refused (NoSuchBucket,
+        NoSuchRule, InvalidArgument, LevelTooLow)."""
         if command.overwrites and not command.repairs:
             raise Refused("InvalidArgument", "the overwrite option can only be used together with the repair option")
         await commit(self._meta, command, call, call.idempotency_key("VerifyLinks", command.bucket, "", command))

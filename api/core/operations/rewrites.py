@@ -27,8 +27,8 @@ from metaraft.protocol.queries.rewrites import EstimateRewrite, RewriteEstimate
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 SURVEY_S = 5.0
-"""How long a plan examines versions before it extrapolates the remainder. This is enough for about a million
-versions."""
+"""How long the estimate for rewriting a bucket examines versions before it extrapolates the remainder. This is enough
+for about a million versions."""
 
 _EXTRAPOLATED_FIELDS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
 

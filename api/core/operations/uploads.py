@@ -38,14 +38,16 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, VersionSelector
 
 NO_GENERATION = 0
-"""The placeholder generation for an upload that does not exist.
+"""The placeholder for the generation (the version number of an upload's list of parts) of an upload that does not
+exist.
 
 A completion with this generation only succeeds as the retry of a completion that has already succeeded.
 """
 
 
 class _AssembledObject(NamedTuple):
-    """The object that results from the parts of an upload, as of one generation of its list of parts."""
+    """The object that results from the parts of an upload. `generation` is the version number of the list of parts that
+    was read."""
 
     generation: int
     parts: Sequence[RequestedPart]

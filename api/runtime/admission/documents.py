@@ -16,7 +16,8 @@ DOCUMENTS_BYTES_MAX = 64 * MIB
 """The limit on the total size of the documents that a process is reading. It allows 8 documents of the maximum size."""
 
 _BYTES_MIN = 9 * MIB
-"""The lower bound of the memory limit for documents. One caller's share of it still fits the largest document."""
+"""The lower bound of the memory limit for XML and JSON request bodies. It is chosen so that the fraction available to
+one caller still fits the largest allowed body."""
 
 
 class DocumentMemory:
@@ -24,7 +25,7 @@ class DocumentMemory:
     memory budget."""
 
     def __init__(self, bytes_max: int, small_bytes: int = 0) -> None:
-        """A document of up to `small_bytes` is never refused."""
+        """Set the memory limit to `bytes_max`. A request body of up to `small_bytes` is never refused."""
         self._small_bytes = small_bytes
         self._configured_bytes_max = bytes_max
         self._bytes = 0

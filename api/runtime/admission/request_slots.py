@@ -32,19 +32,22 @@ WAIT_S = 5.0
 the same."""
 
 LOOK_UP_WAIT_S = 1.0
-"""How long a request waits for its turn to look up its credentials."""
+"""How long a request waits for a free slot among the limited number of concurrent credential lookups."""
 
 TIME_SHARING_S = 10.0
-"""How long a port keeps time-sharing the event loop among callers after it has seen two different callers."""
+"""How long a port keeps dividing the event loop's time fairly among callers after it has received requests from two
+different callers."""
 
 UNTHROTTLED_BYTES = 64 * KIB
-"""The number of bytes of each body that a request may transfer without waiting for another time-sharing turn."""
+"""The number of bytes of each body that a request may transfer before it has to wait for the scheduler that divides the
+event loop's time among callers."""
 
 LARGE_DOCUMENT_BYTES = 16 * KIB
 """The size above which a request that keeps a document in memory must call `acquire_large_document_slot`."""
 
 LARGE_DOCUMENT_WAIT_S = 20.0
-"""How long a request waits for a slot for large documents."""
+"""How long a request waits for one of the limited slots for holding a large XML or JSON body, or a listing, in
+memory."""
 
 _CALLERS_MAX = 4096
 """The number of tracked callers at which the time-sharing state of idle callers is discarded."""
@@ -131,14 +134,15 @@ class AdmissionTicket(msgspec.Struct):
         user = "" if authenticated is None else authenticated.sender
         if request is not None and authenticated is not None:
             request.notes.user = authenticated.display_name  # so that a refusal is logged with the user
-            request.notes.login = "" if " " in user else user  # senders other than users have a space in their name
+            # A sender that is not a plain user has a space in its name.
+            request.notes.login = "" if " " in user else user
         if not self.caller:
             request_slots, slots = self.places, self.places.slots
             caller = self.caller = f"user {user}" if user else client_network(self.client)
             current_caller.set(caller)
             has_others = len(slots.held) > (caller in slots.held) or request_slots.last_caller not in ("", caller)
-            # Also start time sharing if there are many connections. Otherwise the first request of a second caller
-            # would wait for long rounds of the event loop.
+            # Start time sharing among callers even with a single caller if there are many connections. Otherwise the
+            # first request of a second caller would wait for long iterations of the event loop.
             if has_others or len(request_slots.connections) > request_slots.configured_max:
                 request_slots.shared_until = self.began + TIME_SHARING_S
             request_slots.last_caller = caller

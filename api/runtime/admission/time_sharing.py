@@ -9,9 +9,10 @@ throughput nor the number of requests that wait for disks and clients.
 import trio
 
 TURNS_PER_ROUND = 4
-"""The number of turns that each caller gets in one round of the event loop.
+"""The number of steps (starting a request, or transferring a piece of a body) that each caller may run in one iteration
+of the event loop.
 
-More turns make the rounds longer. Fewer turns make the batches of metadata reads and commits smaller.
+A higher number makes the iterations longer. A lower number makes the batches of metadata reads and commits smaller.
 """
 
 
@@ -28,11 +29,12 @@ class CallerTimeShare:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no task is waiting for a turn."""
+        """Whether none of this caller's tasks is waiting to be scheduled."""
         return self._waker is None
 
     async def take_turn(self) -> None:
-        """Use one of the caller's turns. Yields to the event loop only if the caller has no turn left in this round."""
+        """Wait until the caller may run another step. Yields to the event loop only if the caller has already run
+        `TURNS_PER_ROUND` steps in this iteration of the loop."""
         if self._left:
             self._left -= 1
             return

@@ -117,7 +117,8 @@ def failing_write_condition(condition: Condition, version: tuple[str, int] | Non
 
 
 def deciding_header(condition: Condition, verdict: Verdict) -> str:
-    """Return the name of the header that caused `evaluate_read_conditions` to return a verdict other than `go`."""
+    """Return the name of the conditional header that caused `evaluate_read_conditions` to return any result other than
+    `go` (serve the object)."""
     if verdict == "failed":
         return "If-Unmodified-Since" if condition.if_match is None else "If-Match"
     return "If-Modified-Since" if condition.if_none_match is None else "If-None-Match"

@@ -34,7 +34,7 @@ FILES_KEPT = 5
 """The number of audit files that are kept, including the current file."""
 
 WAIT_S = 2.0
-"""How long the other copies wait for a slow drive. That drive catches up later."""
+"""How long a write to the audit log waits for a slow drive. The copy of the log on that drive catches up later."""
 
 RETRY_S = 10.0
 """The delay before the next attempt to bring an outdated copy up to date, unless new lines arrive earlier."""
@@ -166,7 +166,7 @@ def _read_at(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
 def _last_line_time(file: Path) -> bytes:
     """Return the timestamp in the last line of a copy, or empty bytes if the copy has no lines."""
     for one in (file, _rotated_path(file, 1)):
-        # One line may list 1,000 objects.
+        # Retry with a larger read if needed, because one line may list 1,000 objects.
         for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size_or_zero(one)) else ():
             _, found, rest = _read_at(one, size - length, length).rpartition(_LINE_START)
             if found:
@@ -184,7 +184,7 @@ def _is_prefix_of(file: Path, other: Path) -> bool:
 
 
 def _catch_up(file: Path, latest: Path) -> _CopyState:
-    """Make a copy equal to the `latest` one, and return its state."""
+    """Update one copy of the audit log to match the most recent copy, `latest`, and return its new state."""
     file.parent.mkdir(mode=0o700, exist_ok=True)
     sources = [_rotated_path(latest, number) for number in range(FILES_KEPT)]
     for number in reversed(range(FILES_KEPT)):  # the latest copy may have been rotated meanwhile

@@ -57,7 +57,7 @@ _CONSECUTIVE_READS_MAX = 4
 one read (measured)."""
 
 _HEAD_READ_BYTES = 32 * 1024
-"""The size of a socket read while waiting for a request head. It is enough for the head and a small body."""
+"""The size of a socket read while waiting for the request line and headers. It is enough for them and a small body."""
 
 _BATCH_CONNECTIONS_MIN = 6
 """The minimum number of open connections at which requests are batched. Smaller batches do not make up for their
@@ -220,7 +220,8 @@ class Connection:
                 if end >= 0:
                     self.overdue_at = math.inf
                     head = parse_head(bytes(buffer[:end]), self.limits)
-                    # Only after parsing, because an error response needs the head to choose its format.
+                    # Remove the request head from the buffer only after parsing, because an error response needs the
+                    # head to choose its format.
                     del buffer[: end + 4]
                     self._had_request = True
                     if self._scope.deadline != math.inf:
@@ -395,7 +396,8 @@ class _Exchange:
         elif self._in_chunks and data:
             head, suffix = head + chunk_line(len(data)), b"\r\n"
         if len(head) + len(data) > _JOIN_BYTES_MAX:
-            # A chunk cannot be taken back, because all of its data must follow its size line.
+            # With chunked encoding, unsent bytes cannot be handed back to the application, because all of a chunk's
+            # data must follow its size line.
             unsent = await sender.send(head, data, None if suffix else take_back)
             if self._response_left is not None:
                 self._response_left += unsent

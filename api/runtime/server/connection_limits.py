@@ -157,7 +157,8 @@ class StallTracker:
 
 
 class Connections:
-    """The open connections: enforces the caps, closes idle ones, and builds the responses to refused connections."""
+    """Tracks the open client connections: enforces the connection limits, closes idle connections, and builds the
+    responses to refused connections."""
 
     def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
         self.limits = limits
@@ -169,7 +170,7 @@ class Connections:
         self._callers: Counter[str] = Counter()
         self.refused: Counter[str] = Counter()  # the number of refused requests, by error code
         self.last_activity = ("", 0), 0.0  # the client and the time of the latest start or completion of a request
-        # The remaining attributes are for `api.operator.extras`.
+        # The remaining attributes are used to distribute connections among extra API processes (`api.operator.extras`).
         self.checked = trio.lowlevel.ParkingLot()
         """Tasks that wait here are woken after each periodic check at which more than one connection is open."""
         self.pass_on: Callable[[list[AcceptedConnection], bool], list[AcceptedConnection]] | None = None
@@ -297,7 +298,7 @@ async def lingering_close(stream: Stream) -> None:
 
 
 async def reject_connection(stream: Stream, answer: bytes) -> None:
-    """Refuse a connection that exceeds a cap, without reading a request.
+    """Refuse a connection that exceeds a connection limit, without reading a request.
 
     A TLS connection gets no response, because the handshake would cost more than the refusal saves.
     """

@@ -55,7 +55,7 @@ class StrictServer(TCPServer):
         connections: Connections,
         ids: Iterator[str],
     ) -> None:
-        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type]  # only this class uses it
+        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type] # only this class uses the stream
         self._stream = stream
         self._connections = connections
         self._ids = ids

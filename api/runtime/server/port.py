@@ -42,8 +42,8 @@ RATE_WINDOW_S = 60.0
 """The time window over which the minimum transfer rate of a request body is measured."""
 
 _BATCHED_BYTES_MAX = 8 * 1024
-"""The largest response that waits for the other requests in its batch. No memory budget accounts for waiting responses,
-so they must be small."""
+"""The largest response that may be held back until the other requests of its batch are handled. No memory budget
+accounts for such responses, so they must be small."""
 
 _NO_PROXIES = TrustedProxies(())
 
@@ -317,7 +317,7 @@ class _ResponseWriter(msgspec.Struct):
                         await exchange.send_late_headers(headers)
             take_back = pieces.undo_progress if isinstance(pieces, RewindableBody) else None
             async for piece in pieces:  # the head is sent only once the first bytes are verified
-                size = len(piece)  # read the size first, because a piece that is taken back is released
+                size = len(piece)  # read the size first, because the buffer is released if the client stalls
                 if ticket.limits or (self.sent + size > UNTHROTTLED_BYTES and ticket.places.is_shared):
                     await ticket.throttle(size, self.sent, may_refuse=is_download)
                 if not self.started:

@@ -7,8 +7,8 @@ from cluster.limits import Timings
 from metaraft.protocol.model import RepairProgress
 
 PAUSE_HORIZONS_MIN = 4
-"""The minimum pause between routine replica scans, in multiples of `timings.horizon_s`. The search for orphans uses the
-same pause."""
+"""The minimum pause between routine replica scans, in multiples of the setting `timings.horizon_s`. The search for
+orphaned chunk files uses the same pause."""
 
 PAUSE_PER_SCAN_DURATION = 19
 """The pause after a long replica scan, as a multiple of the scan's duration. With this value, scans run a twentieth of

@@ -1,5 +1,5 @@
-"""Tracks the last success and the last error of each worker. The state is kept in memory, and is reset with each new
-lease."""
+"""Tracks the last success and the last error of each background worker. The state is kept in memory, and is reset each
+time the steward acquires its lease."""
 
 from typing import Literal
 
@@ -106,7 +106,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     """The kind and name of each user or bucket whose rate limit has recently refused requests."""
     phase: Phase = "serving"
     restarts_stalled: bool = False
-    """Whether this process is waiting for its turn in a rolling restart that has stopped making progress."""
+    """Whether this process is waiting to restart in a rolling restart that has stopped making progress."""
     removed_disks: list[str] = []
     """The chunk daemons that still exist on the steward's host although their disks were removed from the cluster."""
     lost: LostObjects | None = None
@@ -130,7 +130,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
         return self.states[-1]
 
     def encode(self) -> bytes:
-        """Update the stuck workers, and return the encoded report for other processes."""
+        """Determine which workers are stuck, and return the states of all workers, encoded for other processes."""
         self.encoded_at = now = trio.current_time()
         if self.unknown_proxy is not None and now - self.unknown_proxy[1] > UNKNOWN_PROXY_S:
             self.unknown_proxy = None

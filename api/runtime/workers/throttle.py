@@ -20,8 +20,8 @@ SLEEP_PER_STEP = 3.0
 the time."""
 
 RESERVATION_S_MIN = 0.25
-"""The shortest time span that a steward reserves of a shared rate limit. It results in four metadata commands per
-second for each busy limit."""
+"""The shortest time slot that a steward reserves when it uses a bandwidth limit shared with other stewards. It results
+in four metadata commands per second for each busy limit."""
 
 
 @asynccontextmanager

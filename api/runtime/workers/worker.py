@@ -1,7 +1,8 @@
 """The loop that runs all background workers, and records the outcome of each step.
 
 A step may fail or be cancelled at any point, so it must be safe to repeat. A worker that another steward must be able
-to continue stores its cursor and its progress in the metadata. Its commands carry the epoch of its lease or share.
+to continue stores its cursor and its progress in the metadata. Its commands carry the epoch of the steward's lease, or
+of the steward's assigned part of the work.
 
 The `record_` functions apply to the step that the calling task belongs to. They do nothing outside a worker.
 """
@@ -22,12 +23,12 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 
 RECOVERED_AFTER_S = 20.0
-"""How long a never-ending step must run without an error to count as recovered. Its tasks retry more often than
-this."""
+"""How long a worker step that runs indefinitely must go without an error for the worker to count as recovered. The
+step's tasks retry more often than this, so a lasting failure would have shown again."""
 
 _POLL_S_MIN = 0.5
-"""The shortest wait between steps that an idle process may extend. A shorter wait is only a pause within ongoing
-work."""
+"""The shortest wait between worker steps that an idle process may lengthen to save CPU time. A shorter wait is only a
+pause within ongoing work."""
 
 _log = get_logger("steward")
 
@@ -66,7 +67,7 @@ _current_step = ContextVar[_StepContext | None]("step", default=None)
 async def run_workers(workers: Iterable[Worker], timings: Timings, states: WorkerStates | None = None) -> None:
     """Run workers concurrently until cancelled, and keep their states in `states` while they run.
 
-    Returns when a step finds that its lease or share has expired.
+    Returns when a step finds that the steward's lease, or its assignment to a part of the work, has expired.
     """
     states = states or WorkerStates()
     running = [(worker, states.add(worker.name)) for worker in workers]
@@ -112,7 +113,8 @@ def record_progress(pause_s: float = 0.0) -> None:
 
 
 def record_round_completed() -> None:
-    """Record that a never-ending worker step, which supervises long-running tasks, has completed a round."""
+    """Record that a worker step that runs indefinitely, supervising long-running tasks, has completed one iteration of
+    its loop."""
     if step := _current_step.get():
         step.state.due_at = trio.current_time()
         if trio.current_time() >= step.error_at + RECOVERED_AFTER_S:

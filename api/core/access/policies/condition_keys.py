@@ -126,7 +126,7 @@ MINIO_ACTION_KEY = "trilith:call"
 """The condition key that holds the MinIO-specific actions of a request, such as `admin:CreateUser`. Most requests lack
 this key."""
 MINIO_KMS_NAME_KEY = "trilith:callkey"
-"""The condition key that holds the name of the named key in a request with one of MinIO's `kms:` actions."""
+"""The condition key that holds the name of the encryption key in a request with one of MinIO's `kms:` actions."""
 
 _JWT = """
     address aud birthdate client_id email family_name gender given_name groups iss jti middle_name name nickname

@@ -90,13 +90,12 @@ class Policy:
 
     @property
     def reusable_names(self) -> list[str]:
-        """The sorted names of the users and roles in the policy, for each of which `bind` needs an incarnation id.
-        Stored policies rely on this order."""
+        """The sorted names of the users and roles in the policy, for each of which `bind` needs a unique id. Stored
+        policies rely on this order."""
         return sorted(filter(is_reusable_name, self.principals))
 
     def bind(self, incarnations: tuple[str, ...]) -> "Policy":
-        """Return the policy bound to specific users and roles, given one incarnation id for each of the
-        `reusable_names`.
+        """Return the policy bound to specific users and roles, given one unique id for each of the `reusable_names`.
 
         Grants, and exceptions from a Deny, then do not apply to a later user or role with the same name. Restrictions
         still apply to everybody who has the name.

@@ -41,7 +41,7 @@ def decode_policy_text(data: bytes) -> str:
 
 
 def parse_policy_json(text: str) -> object:
-    """Parse a JSON text into an Object, list, str, Number, bool or None. Raises PolicyFault if the text is
+    """Parse a JSON text into a JsonObject, list, str, JsonNumber, bool or None. Raises PolicyFault if the text is
     malformed."""
     try:
         return json.loads(

@@ -220,7 +220,8 @@ def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
             yield {"Action": sorted(of_acls)} | objects
     own = match_minio_actions(written)
     for name, action in PARTIAL_ACTIONS.items():
-        is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"  # MinIO also needs s3:DeleteBucket
+        # In MinIO, this Allow has no effect without s3:DeleteBucket.
+        is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"
         if (name in own) == (element == "Action") and action not in covered and not is_idle:
             yield from _add_resources(
                 given, {"Action": action, "Condition": {"StringEquals": {MINIO_ACTION_KEY: name}}}, {action}

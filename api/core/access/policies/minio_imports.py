@@ -114,7 +114,8 @@ def _expand_patterns(patterns: list[str]) -> set[str]:
 
 
 def _granting_element(statement: Json) -> str:
-    """Return the name of the element, `Action` or `NotAction`, in which an additional action would allow more."""
+    """Return `Action` or `NotAction`: the element where adding an action makes this statement (Allow or Deny) more
+    permissive."""
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
 
 

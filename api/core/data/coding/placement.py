@@ -68,7 +68,7 @@ def plan_fragment_puts(
         if not elsewhere:
             return None
         lost = [index for index, disks in enumerate(held) if {*map(zones.failure_domain, disks)} == {loss[0]}]
-        # Prefers fragments without a disk, which must move anyway.
+        # Prefer a fragment that has no disk yet, because it must be stored somewhere anyway.
         add(min(lost, key=lambda index: index not in homeless), elsewhere)
     return added
 

@@ -61,7 +61,8 @@ class NotificationDelivery:
 
     @asynccontextmanager
     async def open_handler(self, feed: Feed, subscription: Subscription) -> AsyncIterator[ChangeHandler]:
-        """Yield the handler for one generation of a subscription. Changing the target starts a new generation.
+        """Yield the handler that sends a subscription's changes to its target. A new handler is opened whenever the
+        target's settings change.
 
         Raises Refused (MissingExtra, NoClusterKey), and the errors of the metadata client.
         """
@@ -138,5 +139,6 @@ class _Notifier:
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
     async def handle_gap(self, gap: FeedGap) -> None:
-        if self._format == "aws":  # a MinIO-format receiver would reject the gap notice, blocking all later events
+        # A MinIO-format receiver would reject a message about lost events, blocking all later events.
+        if self._format == "aws":
             await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))

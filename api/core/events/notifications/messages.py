@@ -1,4 +1,5 @@
-"""The messages that are sent to a target: events, S3's test event, and gap notices."""
+"""The messages that are sent to a notification target: events, S3's test event, and messages that report lost
+events."""
 
 import hashlib
 import secrets

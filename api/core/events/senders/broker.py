@@ -135,7 +135,7 @@ class _Publisher:
             if self._connection is not None and self._connection.is_open and not self._is_unresponsive:
                 return self._connection
             self._opening = asyncio.create_task(self._reconnect())
-            # Avoids asyncio's log warning.
+            # Retrieve the task's exception, so that asyncio does not log it as never retrieved.
             self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())
         return await asyncio.shield(self._opening)
 

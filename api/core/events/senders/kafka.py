@@ -58,7 +58,8 @@ def _producer_settings(destination: Destination, url: BrokerUrl) -> dict[str, st
         "enable.idempotence": True,  # implies acks=all, and preserves the order across retries
         "partitioner": "murmur2_random",  # same partitioner as Kafka's own client, so all producers agree
         "linger.ms": 1,
-        "message.timeout.ms": int(BROKER_WAIT_S * 800),  # shorter than our timeout, which cannot report a cause
+        # Shorter than `BROKER_WAIT_S`, whose expiry cannot report a cause.
+        "message.timeout.ms": int(BROKER_WAIT_S * 800),
         "enable.metrics.push": False,
     }
     if destination.user:

@@ -140,7 +140,8 @@ class _Connection:
 
     async def _publish_to_stream(self, message: Message) -> None:
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
-        known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # shorter than our timeout, which cannot report a cause
+        # Shorter than `BROKER_WAIT_S`, whose expiry cannot report a cause.
+        known, wait_s = self._stream, 0.8 * BROKER_WAIT_S
         advice = "add the subject to a stream, or add ?jetstream=off to the URL to reach only the current subscribers"
         missing = f"no JetStream stream captures the subject {subject}; {advice}"
         if time.monotonic() < known.missing_until:

@@ -20,7 +20,7 @@ from cluster.errors import Unavailable
 INITIAL_CONCURRENCY = 4
 
 _TIMEOUT_SHARE = 0.75
-"""The share of the timeout that messages may spend in the target's queue."""
+"""The fraction of the send timeout that messages may spend in the target's queue."""
 
 _GROWTH_MIN = 0.05
 """The minimum increase in concurrency per timely success, so that a slow target with many workers also gets more
@@ -29,7 +29,7 @@ messages."""
 _SPACING_S_MIN, _SPACING_S_MAX, _SPACING_DECAY = 0.005, 2.0, 0.95
 
 _WAIT_S_MAX = 5.0
-"""The longest time that a message waits for a pause to end.
+"""The longest time that a message waits for the end of a pause that its target has requested.
 
 In a longer pause the message fails immediately, so that each bucket shows the cause and `target skip` takes effect.
 """

@@ -59,8 +59,9 @@ class Batch:
     """The planned changes for one range of keys. The range ends at `until`, or at the last key if that is None.
 
     `allowed` has the authorized changes, `kept` the new keys that stay, and `skipped` the keys that cannot be changed.
-    `unchanged` counts the keys that need no change. For `plain` and `weaker`, see `Counts`. `reserved` carries the
-    quota forecast on to the next batch.
+    `unchanged` counts the keys that need no change. `plain` counts the restored objects that stay unencrypted in a
+    bucket with default encryption, and `weaker` the objects whose encryption the job weakens. `reserved` is the quota
+    that the batches so far would use, which is passed on to the next batch.
     """
 
     until: str | None

@@ -2,8 +2,9 @@
 `lifecycle plan` use it.
 
 A scan lists the uploads and then the versions under the prefixes of the rules. All its state is in a cursor, so any
-process can continue it. The pages are read at different times, so a finding is only a proposal. Each finding includes
-the facts that it depends on, and the state machine checks them again (`metaraft.state.lifecycle`).
+process can continue it. The pages are read at different times, so an action that the scan finds is only a proposal.
+Each proposal includes the attributes that it depends on, and the state machine checks them again
+(`metaraft.state.lifecycle`).
 
 The listing skips the keys for which nothing can be due (`metaraft.query.lifecycle_filter`). The remainder of a scan can
 be divided into **ranges** of keys, each with its own cursor.
@@ -262,8 +263,8 @@ class _Scan:
     def _propose_if_due(
         self, action: Action, scheduled: ScheduledAction | None, version: ListedVersion, successor: int = 0
     ) -> bool:
-        """Add the action to the findings if it is due and object lock does not prevent it. Return whether it was
-        added."""
+        """Add the expiration or transition to the scan's results if it is due and object lock does not prevent it.
+        Return whether it was added."""
         if scheduled is None or scheduled.due_ms > self._passed_ms:
             return False
         # Object lock prevents neither a transition nor a new delete marker.
