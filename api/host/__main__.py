@@ -36,5 +36,6 @@ if __name__ == "__main__":
     with exit_on_error():
         given = HostSpec.decode(sys.argv[1])
         sys.orig_argv = portable_up_command(given)
-        os.environ.pop(APPLY_VARIABLE, None)  # the spec alone selects the file to apply, also after a re-exec
+        # Only the spec may select the declaration file to apply, also after a re-exec.
+        os.environ.pop(APPLY_VARIABLE, None)
         run_host(given)

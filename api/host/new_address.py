@@ -182,6 +182,6 @@ async def _publish_members(config: Config, operator: MembershipClient, change: A
         assigned = leader.in_force.assignments.get(member.slot)
         if member.name in change.nodes and assigned is not None:
             new_address = local_node_address(config, member)
-            # Otherwise this member has moved to another host.
+            # Skip a member that is registered at another address, because it has moved to another host.
             if change.with_new_address(assigned.address or new_address) == new_address:
                 await commit_member_address(operator, member.slot, new_address)

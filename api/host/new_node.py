@@ -148,7 +148,7 @@ def _choose_addresses(config: Config, neighbours: Sequence[MemberConfig | Chunkd
     if not _external_host(config, neighbour):
         port = next(port for port in free_loopback_ports(8) if not is_address_in_use(TcpAddress(listen.host, port)))
     else:
-        # Avoid their ports, even if their processes are stopped.
+        # Avoid the ports of the host's other nodes, even if their processes are stopped.
         addresses = [parse_address(other.listen, config.base) for other in neighbours]
         [port] = free_node_ports(
             listen.host, 1, [endpoint.port for endpoint in addresses if isinstance(endpoint, TcpAddress)]

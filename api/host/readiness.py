@@ -58,8 +58,8 @@ def may_discover_more_nodes(facts: StatusJson, own: Collection[str]) -> bool:
 
 
 def lacks_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
-    """Return whether a member of this host is about to write its mirror, and its database is small enough to wait for
-    that."""
+    """Return whether a member of this host is about to write its first metadata mirror, and its database is small
+    enough that the startup can wait for the mirror."""
     small = (
         one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_DATABASE_BYTES
     )
@@ -157,7 +157,8 @@ def _is_cluster_forming(facts: StatusJson) -> bool:
 def _is_waiting_for_joins(facts: StatusJson) -> bool:
     """Return whether a host is joining, or is listed for `autojoin` and has not joined yet.
 
-    The only other transient (`passing`) finding about hosts is for a host that is down, and that finding has a `cause`.
+    This is detected by a temporary (`passing`) status finding about hosts that has no `cause`. The only other temporary
+    finding about hosts is for a host that is down, and that one has a `cause`.
     """
     findings = facts.get("findings", ())
     return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)

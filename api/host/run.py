@@ -172,7 +172,8 @@ def _run_nodes_once(
     config = local_nodes_only(cluster_config)
     os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
     refuse_unfinished_takeover(cluster_config)
-    if cluster_config.is_taking_over:  # no steward: it would expire objects, which a repeated import would miss
+    # Start no steward during a takeover from MinIO: it would expire objects, which a repeated import would miss.
+    if cluster_config.is_taking_over:
         config = replace(config, steward=())
     if advice := address_advice(cluster_config):
         print_message(advice)

@@ -78,7 +78,8 @@ class ChangePublisher:
             write_items(self._config, items)
 
     def publish_local_files(self, name: str) -> None:
-        """Publish this host's files of the shared item `name`, and wait until all API processes use them.
+        """Publish this host's files of the shared item `name`, such as a key or a certificate, to all hosts, and wait
+        until all API processes use them.
 
         Raises Unavailable (KeysNotLoaded) if a process does not load them in time. The errors of the metadata client
         propagate.

@@ -136,7 +136,8 @@ async def _caller_for_access_key(meta: Metadata, query: Mapping[str, str], call:
     access_key = query.get("access_key")
     if access_key is None:
         return ANONYMOUS.caller
-    if access_key == call.principal.name:  # the principal name of every administrator is the root access key
+    # Administrators all act under the root access key's name, so this matches that key.
+    if access_key == call.principal.name:
         return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)
     return _why_key_unusable(found.key) or principal_with_policies(found).caller

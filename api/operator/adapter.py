@@ -1,7 +1,8 @@
 """Runs a Quart application behind `api.runtime.server.port`, which enforces the limits and writes the request logs.
 
 Quart's own ASGI adapter is not used. It reads the whole request body into memory before authentication, and its
-timeouts abort long transfers. With this adapter, a body is read only when a view requests it, with that view's limit.
+timeouts abort long transfers. With this module's adapter, a body is read only when a view requests it, with that view's
+limit.
 
 Routing is exact: it matches the path before percent-decoding, never redirects, and adds neither HEAD nor OPTIONS.
 """
@@ -170,9 +171,9 @@ class AdaptedQuart(QuartTrio):
     response_class = OperatorResponse
     url_map_class = LazyMap  # type: ignore[assignment]  # LazyMap accepts the same keywords
     url_rule_class = _ExactRule  # type: ignore[assignment]  # _ExactRule accepts the same keywords
-    # QuartTrio's override catches exception groups that contain Cancelled.
+    # Use Quart's method, because QuartTrio's override catches exception groups that contain Cancelled.
     full_dispatch_request = quart.Quart.full_dispatch_request
-    # QuartTrio's override handles one error of an exception group and drops the others.
+    # Use Quart's method, because QuartTrio's override handles one error of an exception group and drops the others.
     handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]
 
     def __init__(self) -> None:

@@ -21,7 +21,7 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import ListBuckets
 
 SAMPLE_S = 300.0
-"""The interval between two samples."""
+"""The interval between two samples of the space usage."""
 
 RETAINED_SAMPLE_INTERVAL_S = 6 * 3600
 RETAINED_SAMPLES_MAX = 5

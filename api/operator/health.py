@@ -49,7 +49,8 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
 
 CACHE_S = 1.0
-"""How long the result of a metadata query is cached. Health checks need no key, so each must not cost a query."""
+"""How long a health check caches the result of its metadata query. Health checks are unauthenticated, so they must not
+cause one query each."""
 
 PROBE_S = 3.0
 _STARTING_POLL_S = 0.05
@@ -130,7 +131,7 @@ class HealthChecker:
     async def failure_reason(self, check: str) -> str | None:
         """Return the reason why a health check fails, or None if it passes."""
         with trio.move_on_after(PROBE_S):  # wait for startup, because a monitor may tolerate only a few failures
-            # Another process removes the file.
+            # Poll, because the startup marker file is removed by another process.
             while self._starting is not None and self._starting.exists():  # noqa: ASYNC110
                 await trio.sleep(_STARTING_POLL_S)
             self._starting = None

@@ -21,7 +21,8 @@ POLL_INTERVAL_S = 5
 """The polling interval. Each poll costs one call to each member and one query (not measured)."""
 
 IDLE_POLL_INTERVAL_S = 300
-"""The polling interval of an idle process while the status is stable. A node failure wakes the process."""
+"""The status polling interval of an idle process while the status is stable. A node failure triggers a poll without
+waiting for this interval."""
 
 EVENTS_MAX = 100
 """The number of events that are kept, enough for a rolling restart of ten hosts. Older events are only counted."""

@@ -270,8 +270,7 @@ def _key_added_response(
 async def read_user_details(
     meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
 ) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...], tuple[Grant, ...]]:
-    """Read the `permissions`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are
-    skipped."""
+    """Read the `rights`, `keys` and `grants` for a `DetailedUserEntry`. Keys that were just removed are skipped."""
     keys: list[KeyDetails] = []
     grants: tuple[Grant, ...] = ()
     permissions = None if user.account else ("all in its own account",)

@@ -198,7 +198,7 @@ def change_disk(config: Config, name: str, request: DiskRequest, observer: Obser
 def _remove_local_daemon(config: Config, node: ChunkdConfig, observer: Observer) -> None:
     """Stop the daemon of a removed disk, and delete its section from cluster.toml."""
     is_here = node in local_nodes_only(config).chunkd
-    if is_here:  # even if the daemon is down, so that the supervisor stops tracking it
+    if is_here:  # request the removal even if the daemon is down, so that the supervisor stops tracking it
         if request_removal(Path(config.base, RUN_NAME), node.name):
             wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
         if (pid := read_pid(pid_file(config, node))) is not None:

@@ -182,7 +182,8 @@ def _write_outage_reason(
     """Return the reason why writes to some bucket or storage class would fail with only the daemons `others`, or
     None."""
     name, verb = own.name, "be up"
-    if _accepts_new_chunks(own):  # skipped for a full disk, so it can be restarted when all disks are full
+    # Not checked when stopping a full disk, so that it can be restarted when all disks are full.
+    if _accepts_new_chunks(own):
         others, verb = list(filter(_accepts_new_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:
         staying = {chunkd.name.encode() for chunkd in others if chunkd.name in one.disks}

@@ -97,7 +97,7 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
     for folder in new:
         add_server_folder(_reload_config(config), folder)
     _register_pending_disks(_reload_config(config))
-    wait_until_stored(Path(config.base))  # the supervisor then lists the new folders
+    wait_until_stored(Path(config.base))  # once the configuration is stored, the supervisor lists the new folders
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
     if not is_open_to_hosts(config):
         _adjust_members(config, staying, layout.leaving)
@@ -301,7 +301,8 @@ def _adjust_members(config: Config, staying: Sequence[ServerFolder], leaving: Co
         kept.append(_add_member(_reload_config(config), folder, name))
     if len(kept) < wanted:
         raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
-    if leaving or len(current) <= MEMBERS + 1:  # beyond that, keep the members that the owner added manually
+    # With more members than that, the owner added some manually, so keep them all.
+    if leaving or len(current) <= MEMBERS + 1:
         _remove_members(config, kept[:wanted] if leaving or wanted > 1 else current, staying)
 
 
@@ -412,7 +413,7 @@ def _drain_and_check(config: Config, planned: DiskRemovalPlan) -> bool:
 
 
 def _layout_after_reshape(config: Config, drives: int, handled: tuple[str, ...], layout: ServerLayout) -> ServerLayout:
-    if layout.leaving != handled:  # another removal was requested in the meantime
+    if layout.leaving != handled:  # the removal of another folder was requested in the meantime
         return layout
     return ServerLayout(
         drives, (configured_scheme(config),) * layout.has_automatic_scheme(config), retired=layout.retired

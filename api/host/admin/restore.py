@@ -118,7 +118,8 @@ class FullRestore:
         """
         log_only_errors()
         folder, where = self.folder, shlex.quote(str(self.folder))
-        for parent in folder.parents:  # an attempt from before the folder existed left its scratch in a parent
+        # An earlier attempt may have left temporary files in a parent, if the folder did not exist yet.
+        for parent in folder.parents:
             remove_abandoned_scratch(parent)
         if not (folder / FILE_NAME).exists():
             try:

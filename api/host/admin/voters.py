@@ -147,7 +147,8 @@ async def _hand_over_member(
             (at for at, one in membership.assignments.items() if one.address == str(successor_address)), None
         )
         if successor is None:
-            # Remove first; the other four members can still tolerate a failure.
+            # With the maximum number of members, remove the old member first; the other four can still tolerate a
+            # failure.
             if len(membership.assignments) >= SLOTS_MAX:
                 membership = await remove_slot(operator, slot)
             successor = slot_of_added_member(next_member_name(operator.config, membership))

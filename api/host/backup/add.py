@@ -133,7 +133,8 @@ def add_backup_run(
                         cluster, destination, record, before, read=read, scheduled=scheduled
                     )
             except (TrilithError, OSError) as error:
-                # Free space by removing the oldest run, which this run would have replaced.
+                # The destination is full, so free space by removing the oldest backup run, which this run would have
+                # replaced.
                 if scheduled and keep and _is_destination_full(name, error):
                     with suppress(TrilithError, OSError), opened() as destination:
                         remove_runs(
@@ -254,7 +255,7 @@ def _write_locked_run(
 
 @contextmanager
 def _recording_run(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
-    """Keep the backup run recorded in the cluster's metadata for the duration of the block, using
+    """Keep the backup run recorded as running in the cluster's metadata for the duration of the block, using
     `run_recorded_backup`.
 
     If the cluster cancels the run, the block's next call of `confirm` raises an error.
@@ -291,7 +292,8 @@ def _with_schedule(
 ) -> Iterator[None]:
     """Set a backup schedule, and restore the previous schedule if the block fails.
 
-    No steward starts another backup run while this run is recorded.
+    The schedule cannot trigger a second backup run, because no steward starts one while this run is recorded as
+    running.
     """
     if schedule in (None, previous) or not record.revision:
         yield

@@ -292,7 +292,7 @@ class Destination:
         self.progress.start("fetching the metadata", run.metadata.size)
         with open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
             for part in self.read_parts(f"{run.name}.metadata", run.metadata_parts):
-                # The total does not include the footer.
+                # Cap the progress, because the expected size excludes the file's footer.
                 self.progress.add(max(0, min(len(part), run.metadata.size - opened.tell())))
                 opened.write(part)
 

@@ -32,7 +32,8 @@ from cluster.text import plural
 
 EXPIRY_S = 1200.0
 ACQUIRE_TIMEOUT_S = 60.0
-"""How long a command waits for the lock. This is longer than a superseded backup run keeps running."""
+"""How long a command waits for the lock on a backup destination. This is longer than a cancelled backup run may keep
+running."""
 
 _RENEWAL_S, _RETRY_S = 180.0, 30.0
 """The interval at which a lock is renewed, and the interval between retries of a failed renewal.
@@ -40,7 +41,9 @@ _RENEWAL_S, _RETRY_S = 180.0, 30.0
 With these values, few lock files accumulate in a store that forbids deletes, and renewals may fail for seven minutes.
 """
 
-_FLOCK_MARKER = "f10c00000"  # marks a flock holder; hex for older releases, longer than the random part
+# In a lock file's name, shows that its process also holds flock(2); hexadecimal so that older releases parse it, and
+# longer than the name's random part.
+_FLOCK_MARKER = "f10c00000"
 _LOCK_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
 """Matches the name of a lock. Each file of the lock has this name plus a sequence number, which earlier releases
 omit."""

@@ -29,7 +29,8 @@ SCRUB_PERIOD_MS = 30 * 86_400_000
 """The time within which every file of a backup is read back once, if the runs happen at regular intervals."""
 
 SCRUB_BYTES_MIN = 64 * MIB
-"""The approximate minimum that each run reads back. A small backup is therefore read back in full by every run."""
+"""The approximate minimum number of bytes of existing backup files that each backup run reads back and verifies. A
+small backup is therefore verified in full by every run."""
 
 _RING_SIZE = 1 << 32
 _HANDLED_SUFFIX = ".settled"
@@ -68,7 +69,8 @@ class BackupScrubber:
                 self._length = _RING_SIZE
 
     def scrub_packs(self, catalog: Catalog, now_ms: int, *, everything: bool) -> None:
-        """Read back this run's share of the packs. Afterwards, `catalog` reports the damaged chunks as missing."""
+        """Read back and verify the packs that are due for scrubbing in this backup run. Afterwards, `catalog` reports
+        the damaged chunks as missing."""
         stored_bytes = sum(size for _, size, _ in catalog.packs()) + sum(run.metadata.size for run in self.runs)
         interval_ms = abs(now_ms - self.runs[-1].metadata.state_time_ms) if self.runs else 0
         shares = min(SCRUB_PERIOD_MS // max(1, interval_ms), stored_bytes // SCRUB_BYTES_MIN)
@@ -85,7 +87,7 @@ class BackupScrubber:
         Returns the manifest of the new run, with the results of the repair added.
         """
         destination = self._destination
-        # Their entries have been rewritten to another index file.
+        # Empty the damaged index files, whose entries have been rewritten to another index file.
         for name in () if destination.lacks_key else catalog.damaged:
             destination.write(name, b"")
         has_news = bool(self.damage_reports or destination.damaged.keys() - self._known)

@@ -258,7 +258,7 @@ class BucketStore(BackupStore):
         """Extend the Object Lock retention of a file so that it lasts at least as long as `retention`."""
         with self._borrow_client() as client:
             current = lock_from_headers(client.call_for_headers("HEAD", self._path(name)))
-            # Keep the mode; changing it needs a bypass.
+            # Keep the retention mode, because changing it would need the permission to bypass governance retention.
             mode = (unexpired_lock(current, 1000 * time.time()).retention or retention).mode
             strengthen_lock(client, self._path(name), {}, current, Lock(Retention(mode, retention.until_ms)))
 

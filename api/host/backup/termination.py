@@ -1,6 +1,6 @@
 """Makes SIGTERM interrupt a backup run like Ctrl-C.
 
-The run can then release its hold on garbage collection and its lock, and record that it was interrupted.
+The run can then let garbage collection resume, release its lock on the destination, and record that it was interrupted.
 """
 
 import os
@@ -13,8 +13,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from cluster.tasks import split_into_waits
 
 _EXIT_TIMEOUT_S = 10
-"""How long a backup has after SIGTERM to release its lock and its hold on garbage collection, which otherwise
-expire."""
+"""How long a backup has after SIGTERM to release its lock and to let garbage collection resume. If it does not, the
+lock and the pause expire later."""
 
 
 @contextmanager

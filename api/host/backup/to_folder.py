@@ -35,7 +35,8 @@ def restore_to_folder(
     files = _FileRestorer(saved, name, folder, overwrite, customer_key, as_invoking_user if is_roots else nullcontext)
     with files.as_output_owner():
         folder.mkdir(parents=True, exist_ok=True)
-    # One thread for root, since switching users affects all threads.
+    # Use one thread if root must switch to the invoking user to write the files, because that switch affects all
+    # threads.
     return saved.restore_keys(keys, files.restore_key, 1 if is_roots else 0)
 
 

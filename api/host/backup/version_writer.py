@@ -180,7 +180,7 @@ class VersionWriter:
             if (choice := resolve_encryption(None, self._bucket)) is None:
                 return None, None
             keys = ObjectKeys(self._cluster.client, self._keys)
-            # The version keeps its ETag.
+            # Use an object key that does not hide the digests, so that the version keeps its ETag.
             new = await keys.create_key(choice, (self._bucket.name, key), call, ObjectKey())
             sizes = [
                 (number or position, size) for position, (number, size) in enumerate(part_numbers_and_sizes(body), 1)
@@ -240,8 +240,8 @@ class VersionWriter:
 
 
 class _PendingChunks:
-    """The chunks that were stored for one metadata command. They are renewed until the commit, as in a client's
-    upload."""
+    """The chunks that were stored for one metadata command. As in a client's upload, their protection from garbage
+    collection is renewed until the commit."""
 
     def __init__(self, cluster: Connection, scheme: Scheme) -> None:
         self.scheme = scheme

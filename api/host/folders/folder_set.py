@@ -220,9 +220,9 @@ class FolderSet(ExitStack):
         """Scan all folders, accept changes of files and drives, and store the new state in each folder.
 
         Returns "" if at least one drive has stored the state, and otherwise the problems of the folders. With
-        `trusts_base`, no change in `base` counts as damage. `new_generation` creates a new generation even if nothing
-        has changed. The host does that when it starts and stops, so that a copy of the folders which runs elsewhere is
-        recognized as a fork.
+        `trusts_base`, no change in `base` counts as damage. `new_generation` gives `cluster.copy` a new generation
+        (version number) even if nothing has changed. The host does that when it starts and stops, so that a copy of the
+        folders which runs elsewhere is recognized as a fork.
         """
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
@@ -545,8 +545,8 @@ class FolderSet(ExitStack):
             self._copy = forks.next_generation(new)
 
     def _settle_generation(self, busy: set[HostFolder]) -> None:
-        """Mark the current generation of `cluster.copy` as settled if the folders of a majority of the members have
-        stored it.
+        """Record that the current generation (version) of `cluster.copy` is settled, which means that the folders of a
+        majority of the members have stored it. Does nothing without that majority.
 
         The `busy` folders do not count, because they were still writing an earlier generation.
         """

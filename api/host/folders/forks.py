@@ -23,14 +23,15 @@ from api.host.folders.folder import FolderScan, HostFolder
 from api.host.folders.own_files import HostFilesCopy
 
 HISTORY_MAX = 1000
-"""The maximum number of earlier generations that `cluster.copy` lists. All older generations count as known.
+"""The maximum number of earlier generations (versions) that `cluster.copy` lists. Any older generation is assumed to be
+part of its history.
 
 The list takes 9 kB, and covers years of weekly restarts.
 """
 
 
 def next_generation(copy: HostFilesCopy) -> HostFilesCopy:
-    """Return a copy with the same content and the next generation number.
+    """Return the content of `cluster.copy` with the next generation (version) number.
 
     The number has a random part, so that two forks get different numbers even if their clocks are behind.
     """
@@ -40,7 +41,8 @@ def next_generation(copy: HostFilesCopy) -> HostFilesCopy:
 
 
 def includes_settled_generation(own: HostFilesCopy, other: HostFilesCopy) -> bool:
-    """Return whether the history of `own` includes the settled generation of `other`."""
+    """Return whether the history of `own` includes the last version of `other` that a majority of the members' folders
+    has stored."""
     listed = (*own.history, own.generation)
     return _settled_generation(other) in listed or _settled_generation(other) < listed[0]
 
@@ -83,8 +85,8 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
 
 
 def _settled_generation(copy: HostFilesCopy) -> int:
-    """Return the last generation that a majority of the members' folders has stored.
+    """Return the last generation (version) of `cluster.copy` that a majority of the members' folders has stored.
 
-    A copy written by an earlier release has no history, so its own generation counts as settled.
+    A copy written by an earlier release has no history, so its own generation is returned.
     """
     return copy.settled if copy.history else copy.generation

@@ -234,7 +234,7 @@ class FolderMonitor:
         if self._reshape_error:
             return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
         new = {name for one in self._added_folders if not one.problem for name in self._node_names_in(one)}
-        # Includes new nodes, which are briefly down.
+        # List the new nodes in this finding, so that their brief downtime is not reported separately.
         nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
@@ -347,8 +347,8 @@ class FolderMonitor:
         self._supervisor.changed.set()
 
     def _nodes_to_check(self) -> list[Child]:
-        """Return the nodes on working drives that have given up, or that have not been checked since their process
-        started."""
+        """Return the nodes on working drives that keep failing to start, or that have not been checked since their
+        process started."""
         return [
             child
             for child in self._supervisor.children

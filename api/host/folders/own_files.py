@@ -42,8 +42,9 @@ _CHECKSUM_BYTES = 32
 class HostFilesCopy(msgspec.Struct, frozen=True):
     """The content of the file `cluster.copy`: a versioned copy of a host's configuration and key files.
 
-    `places` has the last location of each node. `history` lists the earlier generations. `witnesses` lists the nodes
-    whose folders have stored the generation `settled` (see `forks`).
+    `generation` is its version number, and `history` lists the earlier ones. `places` has the last location of each
+    node. `settled` is the last version that the folders of a majority of the members have stored, and `witnesses` lists
+    the nodes in those folders (see `forks`).
     """
 
     generation: int = 0

@@ -76,7 +76,7 @@ def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     _refuse_single_machine_cluster(spec.folder, hosts)
     log.log_only_errors()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
-    # ignore it here, because a thread that locks the folder cannot do so
+    # Ignore SIGUSR1 here in the main thread, because the thread that locks the folder cannot set signal handlers.
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _raise_sigint)

@@ -51,6 +51,8 @@ def raise_to_three_copies(config: Config) -> None:
     except TrilithError:
         print_message(f"the hosts have joined, but some buckets may lack three copies: {MANUAL_COPIES_ADVICE}")
         raise
-    if config.is_server:  # any later change is the operator's choice, so the status gives no advice
+    # Stop treating the number of copies as automatic, so that the status does not question the operator's later
+    # changes.
+    if config.is_server:
         change_layout(config, lambda layout: replace(layout, automatic=()))
     print_message("the buckets keep three copies from now on; existing objects are copied in the background")

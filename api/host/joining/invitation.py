@@ -227,7 +227,9 @@ class Invitation:
         for name in found.values():
             if name not in free or any(name in assignment.returning for assignment in self._assignments.values()):
                 advice = "if that host is lost, invite this host with `trilith host replace`"
-                raise Refused("DiskInUse", f"this host brings the disk {name}, which belongs to another host; {advice}")
+                raise Refused(
+                    "DiskInUse", f"this host's folders include the disk {name}, which belongs to another host; {advice}"
+                )
         return found
 
     def _assign_nodes(
@@ -252,7 +254,8 @@ class Invitation:
             return assignment(self.lost.members)
         reserved = {name: host for host, assignment in self._assignments.items() for name in assignment.members}
         earlier = invited_members(own_peer_check(self._config).current(), members, join.address)
-        # If needed, ignore earlier invitations, whose hosts may never finish.
+        # First respect the member moves that earlier invitations have planned. If no member is left, ignore them,
+        # because their hosts may never finish joining.
         for moving in (earlier | reserved, reserved):
             if found := member_to_move(members, moving, f"meta-{number}"):
                 return assignment((found,))

@@ -253,8 +253,8 @@ def _prepare_join(
 
 
 def has_stored_grant(folder: Path) -> bool:
-    """Return whether an interrupted join has stored the inviting host's grant, so that it can continue without the
-    invitation."""
+    """Return whether an interrupted join has stored the certificates and configuration from the inviting host, so that
+    it can continue without the invitation."""
     return (state := _read_state(folder)) is not None and state.grant is not None
 
 

@@ -98,8 +98,8 @@ class JoiningHost:
         await trio.sleep(_BACKOFF.delay_after(attempt))
 
     async def _wait_for_turn(self) -> list[str]:
-        """Wait for this host's turn, and return the hosts that invite it. An empty list means that this host creates
-        the cluster."""
+        """Wait until no other new host is joining, and return the hosts that invite this host. An empty list means that
+        this host creates the cluster."""
         while True:
             with printing_errors():
                 answers = await self._peers.poll_hosts()

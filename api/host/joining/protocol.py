@@ -81,8 +81,8 @@ class JoinCompleted(msgspec.Struct, frozen=True, tag="joined"):
 
 
 class GetOrigin(msgspec.Struct, frozen=True, tag="get_origin"):
-    """A request for the cluster's id and origin. A host sends it before `JoinRequest` if it has disks or files of a
-    cluster."""
+    """A request for the cluster's id and, if it was restored or recovered, the state from which it was created. A host
+    sends it before `JoinRequest` if it has disks or files of a cluster."""
 
 
 class GetNewcomer(msgspec.Struct, frozen=True, tag="get_newcomer"):

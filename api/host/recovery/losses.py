@@ -36,7 +36,8 @@ _LINES_PER_KIND_MAX = 10
 
 @dataclass
 class Losses:
-    """What a salvage has lost or blocked: the number of findings of each kind, and the first report `lines`."""
+    """What was lost, or blocked as a precaution, when damaged metadata was salvaged: the number of cases of each kind,
+    and the first report `lines`."""
 
     counts: Counter[str] = field(default_factory=Counter)
     lines: list[str] = field(default_factory=list)

@@ -105,7 +105,8 @@ def _exclude_forks(sources: list[MetadataSource]) -> list[MetadataSource]:
 
 
 def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
-    """Return whether both mirrors have changes that their members have lost, and `other` has more of the same changes.
+    """Return whether two metadata mirrors both have changes that their members have lost, and the mirror `other` has
+    more of the same changes than `wanted`.
 
     A follower's mirror may end a moment before the leader's. Members that were rolled back reuse the same terms and
     indexes, so the log entries themselves are compared.
@@ -240,6 +241,6 @@ def choose_key_file(
 ) -> Path | None:
     """Return the `given` key file, or else the matching file in the old cluster folder, or None."""
     own = found.folder / getattr(found.config.identity if found.config else Identity(), name)
-    # An interrupted `trilith join` may have moved the file there.
+    # An interrupted `trilith join` may have moved the file into a folder of set-aside files.
     aside = found.folder.glob(f"{SET_ASIDE_PREFIX}-*/{own.name}")
     return given or (own if own.exists() else max(aside, key=os.path.getmtime, default=None))

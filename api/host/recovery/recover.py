@@ -137,7 +137,8 @@ class RecoveryFindings:
 
     @property
     def has_all_objects(self) -> bool:
-        """Whether all objects and keys can be recovered, and no damaged source may have had a later state."""
+        """Whether all objects and keys can be recovered, and none of the damaged copies of the metadata may have had a
+        later state."""
         is_damaged = any(one.damage for one in self.found.sources)
         has_keys = all(one.opens for one in self.state.named_keys)
         return has_keys and not (self.census.unreadable or is_damaged)

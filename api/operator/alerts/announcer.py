@@ -1,5 +1,5 @@
-"""Polls the status in one API process per host, and sends the alerts that `api.operator.alerts.ledger` assigns to
-it."""
+"""Polls the status in one API process per host, and sends the alerts that `api.operator.alerts.ledger` assigns to that
+process."""
 
 import os
 import time
@@ -51,7 +51,7 @@ async def send_alerts(
 def _try_acquire_alert_lock(config: Config, stack: ExitStack) -> bool:
     """Try to acquire the host's alert lock, and return whether this process sends the alerts for its host.
 
-    If file locks do not work, every process returns true, and the ledger chooses among them.
+    If file locks do not work, every process returns true, and `AlertLedger` chooses which of them sends each alert.
     """
     try:
         stack.callback(os.close, lock_folder(config.unresolved_path(config.run)))

@@ -33,17 +33,18 @@ TEMPORARY_ALERT_DELAY_S = 900.0
 """How long a temporary problem must last before an alert is sent. This is longer than the reboot of a server."""
 
 RESOLVE_DELAY_S = 30.0
-"""How long a problem must be gone before it counts as ended.
+"""How long a problem must be absent from the status before it counts as resolved.
 
-Within this time, a restarted process rediscovers work that keeps failing.
+The delay gives a restarted process time to detect a persistent failure again, so that a restart does not resolve the
+alert.
 """
 
 OPEN_MAX = 50
 ENDED_MAX = 50
 TEXT_CHARACTERS_MAX = 400
-"""The maximum length of a published alert text.
+"""The maximum length of an alert text that a process shares with the other processes.
 
-Like the two limits above, it bounds the data that a process publishes with each poll of a disk.
+Like `OPEN_MAX` and `ENDED_MAX`, it bounds the data that a process publishes with each poll of a disk.
 """
 
 _DETAILS = re.compile(r"([:;,.] | \().*", re.DOTALL)
@@ -99,7 +100,7 @@ class AlertLedger:
         self._seen_at: dict[str, float] = {}
 
     def decide_alerts(self, facts: StatusFacts, others: Mapping[str, PublishedAlerts], now: float) -> AlertChanges:
-        """Process the current status and the other processes' alert state. Return the alerts that this one must
+        """Process the current status and the other processes' alert state. Return the alerts that this process must
         send."""
         for other in others.values():
             self.merge(other.entries)
@@ -120,7 +121,7 @@ class AlertLedger:
 
     def record_sent(self, news: AlertChanges, wall_ms: int) -> None:
         """Record that the webhook has accepted these alerts."""
-        # Must be later than all entries, even if the hosts' clocks differ.
+        # The new timestamp must be later than those of all existing entries, even if the hosts' clocks differ.
         at_ms = max([wall_ms, *(one.at_ms + 1 for one in self.own.entries.values())])
         self.merge({key: SentAlert(at_ms, news.begun.get(key)) for key in news.begun | news.ended})
         self.own.failures = 0
@@ -140,7 +141,8 @@ class AlertLedger:
         self.own.sees = sorted({key for key, _ in self._since}.union(self._due))
 
     def merge(self, entries: Mapping[str, SentAlert]) -> None:
-        """Merge another process's entries into the own entries. For each problem, the later entry wins."""
+        """Merge another process's records of sent alerts into this process's records. For each problem, the later
+        record wins."""
         merged = dict(sorted([*entries.items(), *self.own.entries.items()], key=lambda pair: pair[1].at_ms))
         ended = sorted((one.at_ms, key) for key, one in merged.items() if one.finding is None)
         for _, key in ended[:-ENDED_MAX]:

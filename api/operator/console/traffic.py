@@ -57,7 +57,7 @@ class TrafficSampler:
         requests = [
             (status, count)
             for (name, status, _), count in counters.requests.items()
-            # Rejected unparsed, under overload.
+            # Unknown operations with a 5xx status count too: overload rejected them before parsing.
             if _is_charted_operation(name) or (name == UNKNOWN_OPERATION and status >= 500)
         ]
         failed = sum(count for status, count in requests if status >= 500)

@@ -97,10 +97,11 @@ async def _write_policy(site: TargetCluster, name: str, table: BucketTable) -> N
 
 
 async def _check_access_mode(site: TargetCluster, name: str, table: BucketTable) -> None:
-    """Check that no other rule contradicts the declared access mode. Raises Refused (InvalidArgument) if one does.
+    """Check that no ACL, policy or public access block contradicts the declared access mode. Raises Refused
+    (InvalidArgument) if one does.
 
-    If the table itself declares the contradicting rule and the mode is not private, only add a warning, because an
-    export can contain that combination.
+    If the bucket's table in the file itself declares the contradicting rule and the mode is not private, only add a
+    warning, because an export can contain that combination.
     """
     rules = await _read_access_rules(site, name)
     exposures = [one.by for one in build_access_report(rules, name).still_public if one.certain]
@@ -120,7 +121,8 @@ async def _check_access_mode(site: TargetCluster, name: str, table: BucketTable)
 
 
 def _replace_policy_document(before: Policy | None, document: str | None, name: str) -> Policy | None:
-    """Parse a new bucket policy `document`, and keep it bound to the same users as the policy `before`."""
+    """Parse a new bucket policy `document`. Its principals keep referring to the same users as in the previous policy
+    `before`."""
     if document is None:
         return None
     return parse(document, "bucket", name).bind(() if before is None else before.incarnations)

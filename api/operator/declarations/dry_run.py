@@ -22,7 +22,8 @@ from metaraft.protocol.retry import exception_for_failure
 
 _RECENT_ROWS = 24
 _RECENT_ROW_BYTES_MAX = 2 * KIB
-"""The maximum size of a changed row that is sent speculatively with each call. `_RECENT_ROWS` limits their number."""
+"""The maximum size of a recently changed metadata row that is sent with each dry-run call in case the leader needs it.
+`_RECENT_ROWS` limits the number of such rows."""
 
 _decode_result = msgspec.msgpack.Decoder(Result).decode
 _decode_answer = msgspec.msgpack.Decoder(QueryResult).decode

@@ -1,4 +1,4 @@
-"""Reads and writes the tables of users, groups, roles and managed policies.
+"""Reads and writes the declaration file's tables for users, groups, roles and managed policies.
 
 The name of a group, role or policy outside the root key's account is `ACCOUNT/NAME`. User names are unique across
 accounts.
@@ -309,7 +309,7 @@ _GRANTS = (
     _EntityFieldGroup(_read_attached_policies, _write_attached_policies),
 )
 _PERMISSIONS = _EntityFieldGroup(_read_boundary, _write_boundary), _TAGS, *_GRANTS
-"""The field groups that define permissions. The groups that limit permissions come before the groups that grant
+"""The groups of fields that define permissions. Fields that limit permissions are written before fields that grant
 them."""
 
 USERS = _define_entity_kind(

@@ -13,7 +13,7 @@ type PermissionsByResource = dict[str, tuple[BucketPermission, ...]]
 
 
 def permissions_from_policy(document: str) -> PermissionsByResource:
-    """Return the permissions that a stored policy grants, for the key `permissions`.
+    """Return the permissions that a stored policy grants, as the value of the key `rights` in a declaration file.
 
     The result is empty unless converting it back yields exactly the same policy.
     """

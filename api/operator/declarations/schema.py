@@ -186,7 +186,7 @@ class PolicyTable(Table, frozen=True):
 
 
 class GroupTable(Table, frozen=True):
-    """The table of a group. The tables of users and roles inherit its fields."""
+    """The `[group.NAME]` table of a declaration file. The tables of users and roles inherit its fields."""
 
     path: str | None = None
     rights: dict[str, tuple[BucketPermission, ...]] | None = None

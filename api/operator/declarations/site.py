@@ -105,7 +105,8 @@ class TargetCluster:
         return None
 
     async def parse_policy(self, text: Text | None, kind: Kind, bucket: str = "") -> Policy:
-        """Parse a policy from the file, and bind it to the users and roles that it references.
+        """Parse a policy from the declaration file, and resolve the names of its principals to the existing users and
+        roles.
 
         Raises Refused (MalformedPolicy) if the policy is missing or invalid.
         """
@@ -126,7 +127,8 @@ class TargetCluster:
         """Format a stored policy that has principals for a declaration file.
 
         If one of the principals was removed, the text ends in an empty line. It then differs from any declared policy,
-        so applying the file stores the policy again, bound to the users and roles that have those names.
+        so applying the file stores the policy again, with its principals resolved to the current users and roles of
+        those names.
         """
         with suppress_refused("MalformedPolicy"):
             if (await self.parse_policy(policy.text, kind, holder)).incarnations == policy.incarnations:

@@ -1,8 +1,8 @@
-"""Transfers the metric counters of an extra process to the first process, so that no counter decreases when the extra
-process exits.
+"""Transfers the metric counters of an extra API process (started under load) to the first API process, so that no
+counter decreases when the extra process exits.
 
-The counters are transferred with each report. An extra process that is killed loses the counts since its last report,
-because a message for each request would cost more than the extra process gains.
+The counters are transferred with each periodic report. An extra process that is killed loses the counts since its last
+report, because a message for each request would cost more than the extra process gains.
 """
 
 from dataclasses import dataclass

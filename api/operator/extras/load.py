@@ -14,7 +14,8 @@ On a machine without spare CPU time, the event loops seldom reach this share.
 """
 
 ROUND_S = 1.0
-"""The length of one round, the interval over which the load is measured."""
+"""The interval over which the CPU load is measured. The pool of API processes is resized after each such interval,
+called a round."""
 
 
 async def wait_until_busy(connections: Connections) -> float:

@@ -13,7 +13,8 @@ from cluster.identity import Credentials
 from cluster.rpc.streams import Connection
 
 REPORT_S = 0.25
-"""The interval between two reports. If an extra process is killed, its counts since the last report are lost."""
+"""The interval at which an extra API process reports to the first process. If it is killed, its metric counts since the
+last report are lost."""
 
 FROM_OBJECT_PORT, FROM_PUBLIC_PORT = b"o", b"p"
 """The byte sent with passed connections. It identifies their origin: the object port or the public port."""
@@ -49,9 +50,10 @@ class ExtraProcessReport(msgspec.Struct, frozen=True):
 
 
 class ReportReply(msgspec.Struct, frozen=True):
-    """The first process's reply to a report.
+    """The first API process's reply to the periodic report of an extra process.
 
-    `surplus` is the number of connections to shed, or None if it is unchanged. `metrics` cover all processes.
+    `surplus` is the number of client connections that the extra process must close, or None if that number is
+    unchanged. `metrics` cover all processes.
     """
 
     surplus: float | None

@@ -54,13 +54,14 @@ FAILURE_BACKOFF_S = 10.0
 """The backoff before another process is started after one has failed. It grows linearly with consecutive failures."""
 
 _SILENT_ROUNDS_MAX = 60
-"""The number of rounds without a report after which an extra process is killed.
+"""The number of load measurement intervals (`ROUND_S`) without a report after which an extra process is killed.
 
-No rounds are counted while the whole host is paused.
+No intervals are counted while the whole host is paused.
 """
 
 _EMPTY_ROUNDS = 3
-"""The number of rounds that a retired process keeps running after its last connection has closed.
+"""The number of load measurement intervals (`ROUND_S`) for which an unneeded extra process keeps running after its last
+connection has closed.
 
 It uses this time to finish writing replicas and to deliver traces.
 """
@@ -80,7 +81,7 @@ class _ExtraProcess:
     channel: socket.socket | None = None  # the socket over which client connections are passed
     report: ExtraProcessReport | None = None
     workers: WorkerStates = field(default_factory=WorkerStates)
-    active: int = 0  # active connections at the start of the round, plus those passed since
+    active: int = 0  # active connections at the last load measurement, plus those passed since
     surplus: float | None = None  # the number of connections to shed, sent with the next reply
     silent_rounds: int = 0
     empty_rounds: int = 0
@@ -163,9 +164,10 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         return total
 
     def _distribute_connections(self, arrivals: list[AcceptedConnection], is_public: bool) -> list[AcceptedConnection]:
-        """Distribute new connections among the processes, and return those that this process keeps.
+        """Distribute new connections among the API processes, and return those that this process keeps.
 
-        Each message wakes a process, so the batch size grows with the number of connections in this round.
+        Each message that passes connections wakes a process, so the batch size grows with the number of connections in
+        the current measurement interval.
         """
         kept: list[AcceptedConnection] = []
         while arrivals:
@@ -186,7 +188,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
                 extra.scope.cancel()
         running = [extra for extra in self._extras if not extra.stopping.is_set()]
         active = self._active + sum(extra.active for extra in running)
-        # Extra processes would pass the health checks that must fail while the port is closed.
+        # Run no extra processes while the public port is closed: they would pass the health checks that must then fail.
         most = 1 if public_port_error(self.workers, "object") else self._processes_max
         self._wanted = min(most, demand.processes_wanted(min(self._wanted, 1 + len(running)), cores, active))
         for _ in range(self._wanted - 1 - len(self._extras)):

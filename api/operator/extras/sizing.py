@@ -13,7 +13,8 @@ TARGET_CORE_SHARE = 0.5
 """The target load per process, as a share of a core. The total load divided by it is the number of processes needed."""
 
 ROUNDS_BEFORE_RETIRING = 30
-"""The number of rounds for which a process must be unneeded before it retires. A start costs a second of CPU time."""
+"""The number of load measurement intervals for which an extra process must be unneeded before it is shut down. The
+delay avoids restarts, each of which costs a second of CPU time."""
 
 PROCESS_BYTES = 96 * MIB
 """The memory of an extra process without its buffers and caches (measured: 55 MiB)."""
@@ -39,14 +40,14 @@ def budget_per_process(budget_bytes: float, processes: int) -> float:
 
 
 class ProcessDemand:
-    """Tracks how many processes the recent rounds have needed. Does no I/O."""
+    """Tracks how many API processes the load has needed in the recent measurement intervals. Does no I/O."""
 
     def __init__(self) -> None:
         self._needed: list[int] = []
 
     def processes_wanted(self, serving: int, cores: float, active: int) -> int:
-        """Return the number of processes to run after a round in which `serving` processes used `cores` cores for
-        `active` connections."""
+        """Return the number of API processes to run, given that `serving` processes used `cores` cores for `active`
+        connections in the last measurement interval."""
         needed = max(1, min(active, math.ceil(cores / TARGET_CORE_SHARE), 2 * serving))
         self._needed = [*self._needed, needed][-ROUNDS_BEFORE_RETIRING:]
         if needed > serving and cores >= BUSY_SHARE * serving:

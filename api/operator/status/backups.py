@@ -11,7 +11,8 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 LATE_S = 300
-"""The delay after which a scheduled backup that no host has started is overdue. All hosts have tried by then."""
+"""The delay after which a scheduled backup that no host has started is overdue. By then, every host has had a chance to
+start it."""
 
 INTERRUPTIONS_TOLERATED = 5
 """The number of consecutive interruptions of a backup that is tolerated.
@@ -52,7 +53,8 @@ _DESTINATION_METRICS: tuple[MetricDefinition[BackupFacts], ...] = (
 
 
 async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
-    """Report the backups to each destination. Below feature level 4, backups are not recorded."""
+    """Add the state of the backups to each destination to the status report. Below feature level 4, backups are not
+    recorded."""
     found = await survey.calls.read_or_default(ListBackups(), BackupsFound())
     if not found.is_recorded:
         return

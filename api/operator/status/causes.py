@@ -22,7 +22,8 @@ _DETAIL_CHARACTERS_MAX = 200
 
 
 def fold_consequences(survey: Survey, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
-    """Return the findings, with each consequence folded into the details of the finding for its cause."""
+    """Return the status findings (reported problems), with each consequence of a failure moved into the details of the
+    finding for that failure."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
     for one in [*causes]:  # a member and a disk may both report their common drive
         if any(other is not one and _is_located_on_cause(one, other) for other in causes):
@@ -44,9 +45,11 @@ def fold_consequences(survey: Survey, noted: Sequence[ClassifiedFinding]) -> lis
 
 
 def _may_be_consequence(effect: Finding, failures: int) -> bool:
-    """Return whether a finding can be a consequence of the current causes, of which `failures` are failures.
+    """Return whether a status finding can be a consequence of a failed drive, a lost host or a change of drives.
+    `failures` is the number of such causes that are failures.
 
-    If no cause is a failure, only temporary problems and facts qualify, because a progress finding sends no alert.
+    Without a failure, only temporary problems and informational findings qualify. A change of drives is reported as
+    progress and sends no alert, so it must not hide a real problem.
     """
     if not failures:
         return effect.passing or effect.severity == "fact"

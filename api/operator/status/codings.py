@@ -30,7 +30,8 @@ from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, scheme_for_part
 
 CACHE_S_PER_BUCKET = 0.01
-"""How long the status caches its list of buckets, per bucket.
+"""The time per bucket for which the status caches its list of buckets: the cache lifetime is this value times the
+number of buckets.
 
 A longer list is thus read less often, and reading it takes the same share of the time in every cluster.
 """

@@ -91,7 +91,7 @@ _FSCK_ADVICE = "unmount the drive, repair it with fsck, mount it again"
 """The advice for a failed file system. `mount -o remount` does not bring back a file system that has shut down."""
 
 LATE_SHARE = 0.1
-"""The share of its period by which a scrub must be behind before it is reported as late.
+"""The fraction of the scrub period by which a disk's scrub must be behind before it is reported as late.
 
 A smaller delay comes from a busy day or from a repair.
 """
@@ -202,7 +202,7 @@ def _disks_added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -
     The list is empty once the steward has moved nothing for so long that these disks cannot be enough.
     """
     disks, earlier = survey.facts.chunkds, survey.memory.disks_when_full[full.name]
-    # These zones already store the other replicas.
+    # The zones of the other disks that existed earlier already store the chunks' other replicas.
     other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}
     added = [one.name for one in disks if one.name not in earlier and one.state == "ok" and one.zone not in other_zones]
     moved = survey.space.repair.made if survey.space and survey.space.repair else 0
@@ -351,7 +351,7 @@ def _daemon_state(node: NodeState, status: NodeStatus | None, folder: str, *, up
     if status is None:
         return ("starting" if up else "down"), ""
     if not node.unused:
-        # The daemon has a different disk, which is not looked up in the metadata yet.
+        # The daemon reports a different disk id, which this process has not looked up in the metadata yet.
         if status.disk_id != node.disk_id:
             return "starting", ""
         return status.state, status.reason

@@ -89,7 +89,8 @@ NODE_SECTIONS = {
 }
 """The readers of the status sections that need no quorum.
 
-The first two mark the nodes whose faults they explain, so that the other sections skip these nodes.
+The first two readers record the nodes whose faults they have already reported, so that the other sections skip these
+nodes.
 """
 
 METADATA_SECTIONS = {
@@ -247,7 +248,8 @@ class StatusReader:
         ]
 
     async def survey_for_stop(self) -> Survey:
-        """Return a survey with only the sections that `api.operator.status.stopping` needs."""
+        """Collect the state of all nodes, and read only the status sections needed to decide whether a host can be
+        stopped safely."""
         survey = await self.survey()
         reports = {name: Report(name, survey, None) for name in SUBJECTS}
         survey.facts.unknown = [*await _read_subjects(survey, reports, stopping.SUBJECTS)]

@@ -1,4 +1,5 @@
-"""The health checks that need the status. Two of them pace a rolling restart (`api.operator.status.stopping`)."""
+"""The health checks that need the cluster status. The `maintenance` and `caught-up` checks pace a rolling restart
+(`api.operator.status.stopping`)."""
 
 import os
 from pathlib import Path
@@ -70,9 +71,10 @@ class StatusHealthChecks:
         return None
 
     async def _fresh_survey(self) -> Survey:
-        """Return a survey that started after this call, because a host may have just stopped.
+        """Collect the state of all nodes, starting after this call, because older data may miss a host that has just
+        stopped.
 
-        Concurrent callers share one survey.
+        Concurrent callers share one collection.
         """
         called_at = trio.current_time()
         async with self._survey_lock:

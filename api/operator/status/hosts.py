@@ -80,7 +80,8 @@ def read(survey: Survey, report: Report) -> None:
             since_ms = max(filter(None, times), default=None) if all(times) else None
             likely = "autojoin" if host.name in survey.memory.listed_hosts else "up"
             runs = survey.memory.commands.get(host.name, likely)
-            # Only the administrator knows the options of `server` and `autojoin`.
+            # Suggest a command only for `trilith up`, because only the administrator knows the options of `server` and
+            # `autojoin`.
             words = ("up", "--detach") if runs == "up" else ()
             remedy = _host_down_remedy(host, "" if words else f", with the same `{runs}` command as before")
             report.add(

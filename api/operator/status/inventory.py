@@ -31,8 +31,8 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     now_ms = int(time.time() * 1000)
     failed = [(bucket, one) for bucket, one in found if one.error]
     for bucket, one in sorted(failed, key=lambda pair: pair[1].running is None)[:NAMES_MAX]:
-        # A failed report that is no longer running was denied by its user's permissions or quota. That is not a fault
-        # of the cluster.
+        # An inventory that has failed and is not running was denied by its user's permissions or quota. That is not a
+        # fault of the cluster.
         severity: Severity = "degraded" if one.running and now_ms - one.error_ms >= FAILING_S * 1000 else "advice"
         text = f"the inventory {one.name} of the bucket {bucket.name} {'is blocked' if one.running else 'has failed'}"
         report.add(severity, f"{text}: {one.error!r}", "inventory", "list", bucket.name, since_ms=one.error_ms)

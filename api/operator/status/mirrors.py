@@ -96,7 +96,7 @@ def _report_newer_metadata_on_drives(survey: Survey, report: Report) -> None:
             text,
             "disk",
             "list",
-            # Lets the finding of a server that is refilling this disk absorb this one.
+            # Name the disk, so that this finding is merged into the finding about refilling that disk, if there is one.
             node=disks[0] if len(disks) == 1 else "",
             is_effect=True,
         )

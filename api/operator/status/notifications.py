@@ -55,7 +55,8 @@ def _is_stuck(state: SubscriptionState, report: Report) -> bool:
     """Return whether a subscription's delivery is stuck. Its cursor stays before the oldest undelivered change."""
     one, progress = state.subscription, state.subscription.progress
     if progress.failing:
-        # Track both, because trimming a full feed also moves the cursor.
+        # Track the delivered count as well as the cursor, because trimming a full feed moves the cursor without any
+        # delivery.
         marks = ("cursor", progress.cursor), ("delivered", progress.delivered)
         return max(report.is_failing(one.id, mark, age_s=state.lag_s) for mark in marks)
     return state.lag > 0 and report.is_stalled(one.id, progress.cursor, progress.ahead)

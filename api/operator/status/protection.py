@@ -106,7 +106,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def _with_current_drives(survey: Survey, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
-    """Return the sites, with each node that is down assigned to the current drive of its server folder.
+    """Return the node locations, with each node that is down assigned to the current drive of its server folder.
 
     A node that is down normally counts on the drive that it last reported. A server's folder may have received a new
     drive since then, so the drive of a running node in the same folder is used. Otherwise the old drive would count
@@ -126,7 +126,8 @@ def _with_current_drives(survey: Survey, sites: Sequence[DiskLocation]) -> list[
 async def _advise_copies(survey: Survey, report: Report) -> None:
     """Recommend raising the number of copies to three, as an interrupted `host add` would have done in its last step.
 
-    The buckets come first, because changing the default ends this advice.
+    The advice covers existing buckets first and the default setting last, because it disappears once the default is
+    changed.
     """
     names = (await survey.read_once(read_schemes)).get(Replicated(survey.config.copies), ())
     buckets = [name for name in names[:ADVISED_BUCKETS_MAX] if not await has_explicit_scheme(survey.calls, name)]
@@ -137,7 +138,8 @@ async def _advise_copies(survey: Survey, report: Report) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ClusterLayout:
-    """The layout of a cluster: the sites of its members and disks, and the schemes that they must support.
+    """The layout of a cluster: the host, drive and zone of each member and disk, and the redundancy schemes that they
+    must support.
 
     `copies` is the default number of replicas, and `level` the highest feature level that all members support.
     `codings` maps each erasure coding scheme for which there are enough disks to the names of its buckets.

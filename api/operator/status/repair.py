@@ -65,7 +65,8 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
             is_effect=True,
         )
     has_work = under_replicated is not None or (space.repair is not None and any(space.repair.draining.values()))
-    if repair and repair.is_left_known and (repair.left or not has_work):  # an unknown backlog has no entry
+    # List a backlog only if the number of replicas left is known.
+    if repair and repair.is_left_known and (repair.left or not has_work):
         rate = repair.bytes_per_s if repair.left else 0
         per_s = rate * repair.made / max(1, repair.made_bytes)
         report.backlogs.append(
@@ -77,7 +78,8 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
 def _report_replica_scans(
     survey: Survey, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: Report
 ) -> None:
-    """Set the period of the replica scans in `facts`, and report a targeted scan or an unusually long period."""
+    """Set the period of the replica scans in `facts`. Report a scan that is limited to certain disks, and an unusually
+    long period."""
     timings = survey.config.timings
     pause_s = routine_scan_pause_s(progress, timings)
     facts.count_s = progress.count_ms / 1000

@@ -41,7 +41,8 @@ from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.zones import Zones
 
 SAMPLE_MAX = 1000
-"""The maximum number of chunk rows in the sample, and of reported chunks whose rows are read. Each is one page."""
+"""The maximum number of chunk rows that the status reads for its random sample, and separately for the chunks reported
+as corrupt or missing. Each set fits in one page of a query."""
 
 _UNDER_REPLICATED_METRICS: tuple[MetricDefinition[UnderReplicatedFacts], ...] = (
     ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
@@ -115,7 +116,8 @@ async def read_chunk_sample(survey: Survey) -> ChunksFound:
 
 
 async def read_damaged_chunks(survey: Survey) -> list[ListedChunk]:
-    """Read the rows of the chunks with files that daemons report as corrupt or missing, without these files' disks."""
+    """Read the metadata rows of the chunks that have a replica or fragment reported as corrupt or missing. The disks
+    with the damaged files are removed from the returned rows."""
     damaged = _damaged_files(survey)
     return [
         _without_damaged_holders(one, damaged)
@@ -192,8 +194,8 @@ async def _find_under_replicated(survey: Survey, space: SpaceInfo) -> UnderRepli
         sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
-        """Return whether a chunk may be under-replicated. Other rows with few disks are new, with a replica in
-        flight."""
+        """Return whether a chunk may be under-replicated. If not, a row that lists too few disks belongs to a new chunk
+        whose last replica is still being written."""
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
     suspects = {chunk.row_id: chunk for chunk in reported}
@@ -230,7 +232,7 @@ def _awaits_replica_scan(survey: Survey, space: SpaceInfo) -> bool:
     A cluster with one disk needs no scan, because no replica is written after the commit.
     """
     has_steward = bool(survey.config.steward or survey.workers.steward)
-    # Use the latest status too: a daemon may have just been notified.
+    # Also check each daemon's newest status, which may have arrived after this poll's data was collected.
     newest = map(survey.nodes.last_status, survey.nodes.responding())
     are_lost = survey.nodes.dropped_reports > 0 or any(one and one.awaits_count for one in (*survey.statuses, *newest))
     return are_lost and has_steward and len(disks_in_use(space)) > 1

@@ -78,7 +78,9 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
     state, key, error = link_state(link, since_ms), "", link.error
-    if link.waiting and not error:  # the link's own counters cover only versions that the target has rejected
+    # Look for an error in the backlog, because the replication's own counters cover only versions that the target has
+    # rejected.
+    if link.waiting and not error:
         page = await survey.calls.read(ListBacklog(link.link_id, "", KEYS_EXAMINED, epoch=0))
         key, error = next(((one.key, one.error) for one in page.waiting if one.error), ("", ""))
     severity: Severity = "advice" if error or state.left_out or state.is_verifying_suspect_replicas else "fact"
@@ -103,7 +105,7 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
 
 
 async def _steward_with_backlog(survey: Survey, link: Link) -> str | None:
-    """Return the name of a steward that has versions to send for this replication link, or None."""
+    """Return the name of a steward that has versions to send for this replication of a bucket to a target, or None."""
     for holder, share in (await survey.read_once(read_shares) or {}).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder

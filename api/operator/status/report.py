@@ -29,7 +29,8 @@ FAILING_S = 10.0
 """The time after which failing work counts as stuck. It allows several retries, and is longer than an election."""
 
 STALLED_S = 900.0
-"""The time without an error or progress after which work counts as stuck. Some steps scan all rows, so it is long."""
+"""The time after which background work that reports neither an error nor progress counts as stuck. Some steps scan all
+rows, so it is long."""
 
 STARTING_S = 120.0
 """The time after the start of a whole cluster within which its other hosts are expected to be up."""
@@ -67,10 +68,11 @@ class AddressCheck:
 
 
 class Cause(NamedTuple):
-    """The root cause of several findings: a failed drive, a lost host, or a change of a server's drives.
+    """The root cause of several status findings: a failed drive, a lost host, or a change of a server's drives.
 
     It explains the faults of its `nodes`, and of all nodes on its `host`. `name` is the same in all processes. `remedy`
-    is appended after the sentence about clients and data.
+    is the advice that ends the finding's text, after the sentence that says whether clients are served and data is at
+    risk.
     """
 
     name: str
@@ -95,7 +97,7 @@ class StatusMemory:
     drives: dict[int, str] = field(default_factory=dict)  # the drive of each member, by the member's slot
     disk_drives: dict[str, str] = field(default_factory=dict)  # the drive of each chunk daemon
     hosts: dict[str, str] = field(default_factory=dict)  # the host of each chunk daemon
-    # By host and node; an empty node name means the cluster folder.
+    # The last known folder of each node, keyed by host and node name. An empty node name means the cluster folder.
     folders: dict[tuple[str, str], str] = field(default_factory=dict)
     commands: dict[str, str] = field(default_factory=dict)  # how each host was started: `up`, `server` or `autojoin`
     # For each full disk, all disks that existed when it became full.
@@ -110,15 +112,15 @@ class StatusMemory:
     folder_limiters: dict[str, trio.CapacityLimiter] = field(default_factory=dict)
     has_caught_up: bool = False  # whether the cluster has fully recovered since this host started
     quorum_since_s: float = 0.0  # Unix time of the first poll after an outage; infinite during an outage
-    # cache: expiry time, and the buckets of each scheme.
+    # Cache of the buckets that use each scheme, with its expiry time first.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
-    # cache: expiry time, missing policies, failing servers.
+    # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
     addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name
     resolved_until: dict[str, float] = field(default_factory=dict)  # the expiry time of each DNS cache entry
     # Limits the threads for LDAP and DNS calls.
     external_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(8))
-    # One thread at most, because a drive may hang.
+    # Limits the inspection of MinIO's folders to one thread, because a drive may hang.
     minio_folders: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     # The folders with MinIO's files, and whether MinIO has run since the takeover.
     minio_found: tuple[list[Path], bool] | None = None
@@ -126,9 +128,10 @@ class StatusMemory:
 
 @dataclass
 class Survey:
-    """The reports of all nodes for one status poll. Each section adds its fields to `facts`.
+    """The data collected from all nodes for one status poll, which is the input of every status section. Each section
+    adds its results to `facts`, the response.
 
-    `space` is None without a quorum.
+    `space` (the registered disks, from the metadata) is None without a quorum.
     """
 
     config: Config
@@ -166,7 +169,8 @@ class Survey:
         return [status for status in self.serving_disks.values() if status is not None]
 
     async def read_once[T](self, read: Callable[["Survey"], Awaitable[T]]) -> T:
-        """Return the result of `read`, which several sections need. The function runs only once per survey."""
+        """Return the result of `read`, which several status sections need. The function runs only once per status
+        poll."""
         async with self._locks.setdefault(read, trio.Lock()):
             if read not in self._shared:
                 self._shared[read] = await read(self)
@@ -174,8 +178,11 @@ class Survey:
 
 
 class Report:
-    """Collects the findings and metrics of one status section. `before` is the `seen` of its previous report, if
-    any."""
+    """Collects the findings and metrics of one status section.
+
+    `before` has the times at which the section's earlier polls first saw each problem (the `seen` of its previous
+    report), or is None.
+    """
 
     def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
         self.classified: list[ClassifiedFinding] = []
@@ -218,7 +225,8 @@ class Report:
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
         command = shlex.join((*arguments, "--dir", base) if base else arguments)
-        # `up` in a wrong folder would create a cluster, so add a placeholder that a shell rejects.
+        # The cluster folder is unknown, and `up` in a wrong folder would create a cluster, so add a placeholder that a
+        # shell rejects.
         if not base and arguments[:1] == ("up",):
             command += " --dir <FOLDER>"
         command = f"{trilith_executable() if is_here else 'trilith'} {command}" if arguments else ""
@@ -231,7 +239,8 @@ class Report:
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
         """Add a finding about work that makes no progress without an error, and suggest restarting its steward.
 
-        `holder` is the steward that is responsible for the work; by default, the holder of the lease.
+        `holder` is the steward that is responsible for the work; by default, the steward that holds the cluster-wide
+        lease.
         """
         holder = holder or self._survey.workers.steward
         stewards = [one for one in self._survey.facts.services if one.role == "steward"]
@@ -241,7 +250,8 @@ class Report:
             self.add("degraded", f"{text}; the cluster has no steward", since_ms=since_ms)
 
     def is_failing(self, *attempt: Hashable, age_s: float = math.inf) -> bool:
-        """Return whether every status poll for `FAILING_S` has found the same `attempt` failing.
+        """Return whether every status poll in the last `FAILING_S` has found the same work failing. The values
+        `attempt` identify the work.
 
         A process that has just started has no earlier polls, and uses the age of the work, `age_s`, instead.
         """
@@ -249,7 +259,8 @@ class Report:
         return now - self._first_seen(attempt, now - age_s if self._before is None else now) >= FAILING_S
 
     def is_stalled(self, *progress: Hashable, extra_s: float = 0.0) -> bool:
-        """Return whether every status poll for `STALLED_S` plus `extra_s` has found the same `progress`."""
+        """Return whether every status poll in the last `STALLED_S` plus `extra_s` has found the same `progress` values,
+        so that the work has not advanced."""
         now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(progress, now) >= STALLED_S + extra_s
 

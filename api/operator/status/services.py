@@ -101,7 +101,8 @@ def list_services(
             name=name,
             role=roles[name],
             state="up" if name in heard else otherwise,
-            host=hosts[name].pop() if len(hosts[name]) == 1 else "",  # a shared configuration does not reveal the host
+            # The host is unknown if several hosts' configurations list this process.
+            host=hosts[name].pop() if len(hosts[name]) == 1 else "",
         )
         for name in sorted(roles, key=lambda name: (roles[name], natural_sort_key(name)))
     ]

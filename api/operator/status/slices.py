@@ -40,5 +40,5 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
 
 
 async def read_shares(survey: Survey) -> dict[str, Share] | None:
-    """Return the slices of background work that each steward holds, or None below feature level 4."""
+    """Return the partitions of the background work that are assigned to each steward, or None below feature level 4."""
     return (await survey.calls.read_or_default(ListStewardShares(), StewardSharesFound(None))).shares

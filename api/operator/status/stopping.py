@@ -19,7 +19,8 @@ from api.operator.status.report import Survey, join_names
 from metaraft.protocol.model import ErasureCoded, Replicated, SpaceInfo, scheme_for_part
 
 SUBJECTS = ("replicas", "protection")
-"""The status sections that the decision needs. Reading them also loads the schemes of the buckets."""
+"""The status sections that are needed to decide whether a host can be stopped. Reading them also loads the schemes of
+the buckets."""
 
 
 def why_host_is_needed(survey: Survey, host: HostFacts) -> str:

@@ -48,7 +48,8 @@ def read(survey: Survey, report: Report) -> None:
         for one in by_process.get(service.name, ()):
             last = (one.succeeded_at, one.error, one.error_at)
             facts.workers.append(WorkerFacts(one.name, service.name, one.condition, *last))
-            if survey.space is not None:  # without a quorum most workers fail, which would bury the cause
+            # Report only with a quorum: without one most workers fail, which would bury the real cause.
+            if survey.space is not None:
                 _report_worker(one, service, memory.quorum_since_s, report)
     if silent := [service.name for service in running if service.name not in by_process]:
         # Only advice: this is normal during a rolling upgrade, which waits for the state `ok` before each step.

@@ -22,11 +22,12 @@ PAGE_WAIT_S = 2.0
 """How long a page waits for the reports of all API processes."""
 
 FIRST_PAGE_WAIT_S = 5.0
-"""How long the first page waits instead of `PAGE_WAIT_S`. It is longer, because each process must first notice the
-reader."""
+"""How long the first page of a trace waits for the reports of all API processes. It is longer than `PAGE_WAIT_S`,
+because each process must first notice that a trace has started."""
 
 PAGE_MAX = 20_000
-"""The number of requests at which a page is returned early. Such a page lists no process as unreachable."""
+"""The number of traced requests at which a page is returned without waiting for all API processes to report. Such a
+page lists no process as unreachable."""
 
 PARAMETERS = {
     "bucket": (r".{1,255}", "the name of a bucket"),

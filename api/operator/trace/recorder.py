@@ -30,7 +30,8 @@ _S3_ARN_PREFIX = "arn:aws:s3:::"
 
 
 async def read_watches(nodes: Nodes) -> set[TraceFilter]:
-    """Return the filters of the readers that announced themselves recently. Raises Unavailable without a relay."""
+    """Return the filters of the running traces, which their clients have recently announced in the relay
+    (`api.core.data.relay`). Raises Unavailable if no relay can be reached."""
     page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
     return {msgspec.msgpack.decode(one.body, type=TraceFilter) for one in page.messages}
 
@@ -55,7 +56,8 @@ class TraceRecorder:
                 port.observer = None
 
     async def _report_while_watched(self) -> None:
-        # Remember readers, because a new relay does not have their announcements yet.
+        # Remember when each trace was last announced, because a relay that has just taken over has no announcements
+        # yet.
         seen_at: dict[TraceFilter, float] = {}
         while True:
             with suppress(TrilithError):

@@ -38,7 +38,8 @@ class _ProgressFile(msgspec.Struct, frozen=True):
 
 
 def disk_states(space: SpaceInfo) -> DiskStates:
-    """Return the id, state and zone of each disk. A bookmark about replicas is valid only while these are unchanged."""
+    """Return the id, state and zone of each disk. The saved progress of a replica check is valid only while these
+    values are unchanged."""
     return sorted((disk.disk_id, disk.state, disk.zone) for disk in space.disks)
 
 
@@ -78,7 +79,7 @@ class Bookmarks:
         if self._file is not None and time.monotonic() >= self._saved_at + SAVE_INTERVAL_S:
             parts = {name: msgspec.Raw(msgspec.msgpack.encode(part)) for name, part in self._parts.items()}
             encoded = msgspec.msgpack.encode(_ProgressFile(self._options, self._began_ms, _now_ms(), parts))
-            with suppress(OSError):  # a full drive must not abort the check
+            with suppress(OSError):  # failing to save the progress, as on a full drive, must not abort the check
                 write_file(self._file, blake3(encoded).digest() + encoded, 0o600)
             self._saved_at = time.monotonic()
 

@@ -181,7 +181,8 @@ class Comparison:
         if report.orphans_compared:
             await self._find_orphans()
         report.silent = sorted(check.silent)
-        if report.silent or report.beyond:  # `faults` may then omit chunks that still lack replicas
+        # Some disks or chunks were not examined, so `faults` may omit chunks that still lack replicas.
+        if report.silent or report.beyond:
             report.objects_repaired = 0
         await check.store_under_replicated_count(space, report.faulty + report.beyond, report.lost)
         return self

@@ -58,8 +58,9 @@ class Report(msgspec.Struct):
     * `untold` counts the replicas of such chunks that exist on disks but are not listed in the metadata.
     * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it created.
     * `silent` lists the daemons that did not respond, so their replicas are unknown.
-    * `untraced` counts the missing and thin chunks beyond `TRACED_CHUNKS_MAX`. An object that is affected only by these
-      chunks is neither listed in `objects` nor counted in `objects_*`.
+    * `untraced` counts the missing and below-quorum chunks whose objects were not looked up, because there were more
+      than `TRACED_CHUNKS_MAX`. An object that is affected only by these chunks is neither listed in `objects` nor
+      counted in `objects_*`.
     """
 
     chunks: int = 0

@@ -33,7 +33,8 @@ from metaraft.protocol.queries.chunks import ChunkReferences
 from metaraft.protocol.queries.objects import GetObject
 
 _OBJECTS_PER_SEARCH = 100
-"""The number of objects that are deleted after one search of the disks."""
+"""The number of lost objects that are deleted in one batch. Before each batch, the disks are searched for its chunks
+again."""
 
 _REFERENCES_PER_COMMAND = 1000
 """The number of references that one `ReleaseChunkReferences` command removes. This is the command's limit."""

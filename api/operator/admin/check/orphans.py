@@ -57,10 +57,11 @@ async def find_old_orphans(
     searched: OrphanSearchProgress,
     on_page: Callable[[int], None],
 ) -> None:
-    """Search one disk for overdue orphans, and record the progress and the results in `searched`.
+    """Search one disk for orphaned replicas that should have been deleted by now, and record the progress and the
+    results in `searched`.
 
-    `parts` is the number of sweeps that the steward needs to cover the disk. `on_page` is called with the number of
-    replicas in each page. Raises the errors of the daemon and of the metadata client.
+    `parts` is the number of garbage collection sweeps that the steward needs to cover the disk. `on_page` is called
+    with the number of replicas in each page. Raises the errors of the daemon and of the metadata client.
     """
     old_s = OVERDUE_SWEEP_INTERVALS * parts * SWEEP_INTERVAL_HORIZONS * timings.horizon_s
     found = searched.found
@@ -78,7 +79,8 @@ async def find_old_orphans(
             for chunk_id, file in zip(orphans, files, strict=True)
             if file is not None and file.age_s > old_s
         }
-        for copies in range(1, COPIES_MAX + 1) if sizes else ():  # members of earlier releases leave `known` empty
+        # Look up each chunk's rows, because older members do not report known chunks.
+        for copies in range(1, COPIES_MAX + 1) if sizes else ():
             for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)))).chunks:
                 del sizes[chunk_id]
         found.replicas += len(sizes)

@@ -49,17 +49,20 @@ from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.slices import SLICES, SLICES_LEVEL
 
 RECHECKS = 2
-"""How many times a difference is checked again, each time after a pause of `SETTLE_S`."""
+"""How many times a difference between the metadata and the disks is checked again, each time after a pause of
+`SETTLE_S`."""
 
 FAULTS_MAX = 1_000_000
 """The maximum number of chunks with differences that are examined (about 300 MB). The rest are only counted."""
 
 
 ENDANGERED_MAX = 100_000
-"""The maximum number of endangered chunks whose objects are looked up. The count includes all endangered chunks."""
+"""The maximum number of endangered chunks (readable only from failed disks) whose objects are looked up. The count in
+the report is not limited."""
 
 CONCURRENT_SCANS = 4
-"""The number of slices or disks that are compared concurrently. Each is throttled, so together they use one core."""
+"""The number of chunk id partitions or disks that are scanned concurrently. Each scan is throttled, so together they
+use one core."""
 
 
 class ChunkFault(msgspec.Struct, frozen=True):
@@ -264,7 +267,8 @@ class ReplicaCheck:
                     scanned.endangered_places.append(one.chunk.row_id)
             if (fault := self._find_fault(one, {}, {})) is None:
                 return
-            # Crowded chunks may fill only half of the suspects list, so that they cannot displace lost chunks.
+            # Chunks whose only fault is replicas on a shared host or drive may fill only half of the suspects list, so
+            # that they cannot displace lost chunks.
             if len(suspects) < (FAULTS_MAX if fault.is_under_replicated else FAULTS_MAX // 2):
                 suspects.append(one.chunk.row_id)
             else:

@@ -20,7 +20,8 @@ The `ChunkReferences` only identifies the object: its `chunk_ids` may be just a 
 """
 
 _HITS_MAX = 100_000
-"""The number of matching references (about 20 MB) after which the saved progress stops advancing."""
+"""The number of matching chunk references (about 20 MB) after which the search stops saving its progress, to bound the
+size of the progress file."""
 
 
 class _TraceBookmark(msgspec.Struct):

@@ -80,8 +80,8 @@ class VerificationTotals(msgspec.Struct):
 
 
 class _VerificationBookmark(msgspec.Struct):
-    """The saved progress of a verification, with the attributes of `Verification`. `cursor` is None when it has
-    finished."""
+    """The saved progress of a verification of the stored bytes. The fields mirror the attributes of `Verification`.
+    `cursor` is None when the verification has finished."""
 
     disks: DiskStates
     total: int
@@ -150,8 +150,8 @@ class Verification:
         return total
 
     async def _distribute_round(self, workers: trio.Nursery, start: bytes) -> bytes | None:
-        """Queue each chunk of one round for verification on each disk that stores it. Return the next round's
-        cursor."""
+        """Queue the next batch of chunks, each for verification on every disk that stores it. Return the cursor of the
+        following batch."""
         queues: dict[bytes, trio.MemorySendChannel[list[_FileToVerify]]] = {}
         until, cursor = trio.current_time() + bookmarks.SAVE_INTERVAL_S, None
         async with aclosing(self._chunk_pages(start)) as pages:
@@ -215,7 +215,8 @@ class Verification:
                 self._progress.add(sum(chunk.size for chunk in left))
 
     async def _verify_with_retries(self, node: ChunkClient, chunks: Sequence[_FileToVerify]) -> Sequence[Verdict]:
-        """Have a daemon verify chunks, and return its verdicts, which may cover only the first few chunks.
+        """Have a daemon verify chunks, and return its result for each chunk. The results may cover only the first few
+        chunks.
 
         The call is retried for long enough that the daemon can restart.
         """
@@ -249,7 +250,8 @@ class Verification:
         bucket = (await self._meta.read(GetBucket(scope.bucket))).bucket
         listed, query = self._listed, ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
         async for page in self._meta.pages(query, throttled):
-            # A member of an earlier release lists the references of all buckets.
+            # Filter by bucket and prefix here, because a member of an earlier release lists the references of all
+            # buckets.
             within = [one for one in page.references if one.bucket == scope.bucket and one.key.startswith(scope.key)]
             new = {(one.scheme, chunk_id) for one in within for chunk_id in one.chunk_ids} - listed
             if len(listed) < REMEMBERED_MAX:

@@ -52,8 +52,8 @@ async def undo_removal_if_needed(
 ) -> bytes | None:
     """Undo the removal of the first of these disks that stores a chunk for which `is_safe` is false.
 
-    Return the id of the restored disk, which is then in the state "draining", or None. `others` is passed to
-    `RemoveDisk`.
+    Return the id of the restored disk, which is then in the state "draining", or None. A disk that is restored only to
+    inspect it is removed again, with `others` as the disks whose replicas make that removal safe.
     """
     disks = tuple(disks)
     lost_before: set[ChunkKey] = set()

@@ -70,7 +70,8 @@ async def plan_removal_of_disk(admin: Admin, disk: Disk) -> DiskRemovalPlan:
     """Plan the removal of a disk in use."""
     report, others = await find_chunks_on_other_disks(admin, disk.disk_id, disk.node)
     info, serves = await admin.read_space(), _is_serving(admin, disk)
-    # For a draining disk or one with weight 0, the command that drained it has already checked the other disks.
+    # Check only an active disk with a weight. For a draining disk or one with weight 0, the command that drained it has
+    # already checked that the other disks suffice.
     needed = await why_disk_is_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
     warning = why_zone_redundancy_is_lost(info, disk) or await why_coding_is_unsupported(
         admin, info.disks, replace(disk, state="removed")

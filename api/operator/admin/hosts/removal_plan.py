@@ -131,7 +131,8 @@ def _choose_successors(
     found: dict[str, TcpAddress | None] = {}
     for member in members:
         if member.host == host:
-            is_surplus = member.joining or counted == _MEMBERS_MIN + 1  # its successor may have been promoted already
+            # Four counted members mean that this member's successor may already vote.
+            is_surplus = member.joining or counted == _MEMBERS_MIN + 1
             found[member.name] = None if is_surplus or not addresses else addresses.pop(0)
             counted -= not member.joining and found[member.name] is None
     return found

@@ -101,8 +101,8 @@ async def apply_host_removal(
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
     if not lose_chunks and (restored := await undo_removal_if_needed(admin.meta, sorted(earlier))) is not None:
         raise last_replicas_error(removed[restored])
-    # Pass only the disks whose keys are still active. That way, the keys of a successor that never finished joining are
-    # revoked too.
+    # Pass only the chunk daemons whose keys are still active. That way, the keys of a successor member that never
+    # finished joining are revoked too.
     counting = {entry.key.name for entry in (await read_registry(admin.config, admin.meta.client)).active}
     return await revoke_host_keys(
         admin.config, admin.meta.client, [plan.host, *plan.members], counting.intersection(plan.chunkds)

@@ -133,7 +133,7 @@ class ZipDownloads:
         Raises Refused (AccessDenied) if the ticket's signature is wrong, and Refused (EntityTooLarge) if the form is
         too large.
         """
-        # percent-encoding enlarges the ticket.
+        # Allow four times the selection's size, because percent-encoding enlarges the ticket.
         form = await read_small_body(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
         proof, _, text = parse_query(form).get("ticket", "").partition(" ")
         if not hmac.compare_digest(proof.encode(), _sign_ticket(request, text).encode()):

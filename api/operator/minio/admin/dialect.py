@@ -45,7 +45,7 @@ _CALL_PATH_PATTERN = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
 _METRICS_PATH_PATTERN = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
 _PROVIDER_PATH_PATTERN = re.compile(r"(idp-config/\w+)/(.+)")
 _EMPTY_REGION = "//s3/aws4_request"
-_SYSTEM_TRACE_TYPE = 1  # MinIO's trace record type that needs no HTTP fields
+_SYSTEM_TRACE_TYPE = 1  # the type of MinIO's trace records that need no HTTP fields
 _JSON = ("content-type", "application/json")
 
 _ERRORS = {

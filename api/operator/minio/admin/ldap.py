@@ -54,7 +54,7 @@ async def _find_ldap_user(admin: AdminRequest, name: str) -> DirectoryEntry:
 
 
 async def _stand_in_dns(admin: AdminRequest, kind: EntityKind) -> dict[str, str]:
-    """Return the DN of each stand-in (placeholder IAM user or group for LDAP), keyed by the stand-in's name."""
+    """Return the LDAP DN that each placeholder IAM user or group represents, keyed by the placeholder's name."""
     found = await admin.list_entities(kind)
     return {
         one.name: name_from_stand_in_path(one.path)

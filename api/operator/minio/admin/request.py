@@ -77,7 +77,7 @@ class AdminRequest:
         return self.query[name][0]
 
     def add_minio_action(self, action: str) -> None:
-        """Add another MinIO action by which a policy can allow or deny this call."""
+        """Add `action` to the MinIO policy actions that can allow or deny this admin call."""
         self.facts = {**self.facts, MINIO_ACTION_KEY: (*self.facts[MINIO_ACTION_KEY], action)}
 
     def is_status_enabled(self) -> bool:
@@ -155,7 +155,7 @@ class AdminRequest:
         return found
 
     async def require_entity(self, kind: EntityKind, name: str) -> EntityFound:
-        """Return an entity that must exist, leaving the authorization to the next action.
+        """Return an IAM entity that must exist. The caller's permissions are checked by the IAM action that follows.
 
         If it is missing, raises Refused: NoSuchUser, NoSuchGroup or NoSuchPolicy if the caller may read it, otherwise
         AccessDenied.

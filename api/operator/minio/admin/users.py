@@ -32,7 +32,7 @@ async def _add_user(admin: AdminRequest) -> None:
     """Create a user, or replace the secret key and the status of an existing user."""
     name, new = admin.required_parameter("accessKey"), admin.decode_body(_NewUser)
     owner, active = admin.entity("user", name), new.status in ("enabled", "on")
-    if not active:  # authorize the deny policy before deactivating the key
+    if not active:  # check that the caller may add the deny-all policy before deactivating the key
         await admin.iam_request("PutUserPolicy").authorize(owner)
     if (key := await _find_main_key(admin, name)) is not None:
         change = ChangeAccessKey(name, active, sealed_secret=seal_changed_secret(admin, key, new.secret_key))
