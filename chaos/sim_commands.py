@@ -152,7 +152,7 @@ def sim(
 def _has_hash_randomization() -> bool:
     """Return whether hash randomization is enabled in this process.
 
-    If it is, a seed could produce a different history here than in the subprocesses of `side_by_side`.
+    If it is, a seed could produce a different history here than in the subprocesses of `run_in_parallel`.
     """
     return os.environ.get("PYTHONHASHSEED") != "0"
 

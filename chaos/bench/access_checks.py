@@ -1,7 +1,8 @@
 """Measures the cost of access checks, by comparing signed GETs of a small object by root and by a user with a long
 policy.
 
-The two users alternate on one cluster, so that their ratio stays valid when the machine's speed changes.
+The two users alternate on one cluster, so that the ratio of their request rates stays valid when the machine's speed
+changes.
 """
 
 from dataclasses import dataclass, replace

@@ -1,8 +1,9 @@
-"""Measures the cost of encryption and compression, by comparing PUT and GET of random bytes with a plain bucket.
+"""Measures the cost of encryption and compression, by comparing PUT and GET of random bytes in a bucket that has the
+feature enabled and in a plain bucket.
 
-The buckets alternate on one cluster, so that their ratios stay valid when the machine's speed changes. An API process
-caches the encryption keys of the small objects that it has read, so first reads and repeated reads are measured
-separately.
+The buckets alternate on one cluster, so that the ratios of their request rates stay valid when the machine's speed
+changes. An API process caches the encryption keys of the small objects that it has read, so first reads and repeated
+reads are measured separately.
 """
 
 from collections.abc import Callable

@@ -112,7 +112,8 @@ class BulkLoad:
 
     @contextmanager
     def transaction(self) -> Iterator[LmdbRows]:
-        """Open a write transaction on the working copy, and update the stored set hash when the transaction ends."""
+        """Open a write transaction on the working copy of the database, and update the stored set hash (the checksum of
+        all rows) when the transaction ends."""
         environment = open_environment(self._directory, self._config.limits.map_bytes, create=False)
         with closing(environment), environment.begin(write=True) as txn:
             rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))

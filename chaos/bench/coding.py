@@ -1,7 +1,7 @@
 """Measures the cost of erasure coding, by comparing PUT and GET in a 4+2 bucket and in a bucket with three replicas.
 
-The buckets alternate on one cluster of six disks, so that their ratios stay valid when the machine's speed changes. For
-degraded reads, two chunk daemons are paused, which corresponds to losing one of three hosts.
+The buckets alternate on one cluster of six disks, so that the ratio of their throughputs stays valid when the machine's
+speed changes. For degraded reads, two chunk daemons are paused, which corresponds to losing one of three hosts.
 """
 
 import signal

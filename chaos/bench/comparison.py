@@ -99,7 +99,7 @@ def _repeating_workload(operation: Callable[[Store, Connection, int], Awaitable[
 
 
 async def _delete_stored_object(store: Store, connection: Connection, _size: int) -> None:
-    """Delete a small object that an earlier workload stored. Raises UsedUp if no such object is left."""
+    """Delete a small object that an earlier workload stored. Raises WorkloadExhausted if no such object is left."""
     if not (stored := store.stored[SMALL_BYTES]):
         raise WorkloadExhausted
     await send_checked(connection, "DELETE", store.path(stored.pop()))

@@ -73,7 +73,8 @@ class Profiler:
             raise Refused("ProgramFailed", f"perf exited with code {perf.returncode}: {error.strip()}")
 
     def cpu_shares_by_cause(self) -> dict[str, float]:
-        """Return each cause's share of the CPU time in the last recording."""
+        """Return the fraction of the last recording's CPU time that falls into each category of `CAUSES`, such as
+        Python, kernel or TLS."""
         return compute_cause_shares(self._read_samples(f"--pid={self._pids}"), self._causes_by_address)
 
     def _read_samples(self, *filters: str) -> Counter[str]:
@@ -93,8 +94,8 @@ def parse_report(report: str) -> Counter[str]:
 
 
 def compute_cause_shares(samples: Counter[str], causes_by_address: Mapping[str, str]) -> dict[str, float]:
-    """Return each cause's share of the samples. `causes_by_address` maps address blocks without symbols to their
-    causes.
+    """Return the fraction of the `perf` samples that falls into each category of `CAUSES`. `causes_by_address` maps
+    address blocks without symbols to their categories.
 
     Raises Refused (ProgramFailed) if there are no kernel samples, which happens when `perf` does not run as root.
     """

@@ -1,8 +1,8 @@
 """Measures the speed of an edge with a slow link to its origin, compared with the origin itself and with nginx's cache.
 
 The origin runs in one network namespace. The edge, nginx and the clients share another. The two caches alternate, so
-that their ratio stays valid when the machine's speed changes. Unlike the edge, nginx does not contact the origin on a
-cache hit, and does not verify what it sends. All functions block.
+that the ratio of their download rates stays valid when the machine's speed changes. Unlike the edge, nginx does not
+contact the origin on a cache hit, and does not verify what it sends. All functions block.
 """
 
 import http.client
@@ -33,8 +33,8 @@ from cluster.limits import MIB
 
 ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
 RESTARTED = "edge, cached, first read after a restart"
-"""The label for a cached read after a restart. A restarted edge has no block fingerprints yet, so it verifies each
-block by its hash."""
+"""The result label for the first cached read after the edge restarts. This read is measured separately, because a
+restarted edge has lost its in-memory block fingerprints and must verify each block by its hash."""
 
 _RESTARTS = 5
 

@@ -21,8 +21,9 @@ from cluster.limits import GIB
 class HitRate(msgspec.Struct):
     """The cache hit rates of one eviction policy for Zipf-distributed requests.
 
-    `steady` is measured before any scan. `after_scan` is measured directly after a scan, over as many requests as the
-    cache holds objects. `during_scan` is measured while every second request belongs to a scan.
+    A scan reads many other objects once each. `steady` is measured before any scan. `after_scan` is measured directly
+    after a scan, over as many requests as the cache holds objects. `during_scan` is measured while every second request
+    belongs to a scan.
     """
 
     policy: str

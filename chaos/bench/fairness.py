@@ -31,12 +31,12 @@ LOADS = ("get", "put", "large-get", "large-put", "slow-put")
 
 LARGE_BYTES = 8 * MIB
 CHUNKED_BYTES = 64 * KIB
-"""The size of an object that the single client reads in addition to the small object. Reading it needs a buffer and a
-disk."""
+"""The size of the larger object that the measuring client reads in addition to the small object. It is stored as a
+chunk, so reading it needs a buffer and a disk."""
 
 WARM_UP_S = 3.0
 PAUSE_S = 0.005
-"""The pause between two requests of the single client."""
+"""The pause between two requests of the client whose latency is measured."""
 
 P99_SHARE_MAX = 0.2
 

@@ -144,8 +144,8 @@ def write_member_files(config: Config, size: int, tail: int, object_bytes: int =
 def _generate_object_entries(size: int) -> Iterator[Entry]:
     """Yield log entries that fill a database: first a bucket, then batches of objects.
 
-    Each object adds 1.5 rows on average. Each entry advances the state time by one second, so that few idempotency
-    results are retained.
+    Each object adds 1.5 rows on average. Each entry advances the state machine's clock by one second, so that stored
+    idempotency results expire quickly and few are retained.
     """
     yield Entry(1, TERM, _encode_batch(1, 1000, [CreateBucket("fill", "owner", Replicated(3))]))
     index = 1

@@ -1,7 +1,7 @@
 """Measures how much metadata mirrors slow down small PUTs.
 
-Two clusters differ only in `mirror.enabled`. They receive load alternately, so that the ratio stays valid when the
-machine's speed changes. All three members of a cluster write their mirrors to the same drive.
+Two clusters differ only in `mirror.enabled`. They receive load alternately, so that the ratio of their timings stays
+valid when the machine's speed changes. All three members of a cluster write their mirrors to the same drive.
 """
 
 import os

@@ -3,8 +3,8 @@
 The measurements are the delay of a single event, the delivery rate of a backlog, the latency of a small PUT with and
 without a change feed, and the steward's memory with a short and with a long backlog.
 
-The webhook runs in this process. The PUTs with and without a feed alternate, so that their ratio stays valid when the
-machine's speed changes.
+The webhook runs in this process. The PUTs with and without a feed alternate, so that the ratio of their latencies stays
+valid when the machine's speed changes.
 """
 
 import statistics
@@ -88,7 +88,7 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
         await arrivals.wait_for_count(backlog)
         cpu_s = ServerProcesses((steward,)).cpu_s() - cpu_s
         nursery.cancel_scope.cancel()
-    # Drops the first and last 10 %, which include retry backoff.
+    # Ignores the first and last 10 % of the events, whose arrival times include retry backoff.
     times = sorted(arrivals.times.values())[backlog // 10 : -backlog // 10]
     return Report(
         put_ms_without_feed=round(1000 * plain, 2),

@@ -45,7 +45,7 @@ async def run(
     """Create a cluster in `folder`, replace a follower, and return the measurements. A refused commit aborts the
     benchmark."""
     roles = ClusterProcesses(folder, ClusterOptions(members=3, chunkds=1))
-    # A feature level that every release supports.
+    # Creates the cluster at feature level 1, which every release supports.
     roles.configure(config := msgspec.structs.replace(roles.config, founding_level=1))
     for member in config.member:
         shutil.rmtree(config.path(member.directory))

@@ -51,7 +51,8 @@ TIMEOUT_S = 7200.0
 
 
 class ScalingResult(msgspec.Struct, kw_only=True):
-    """The result of one workload at one step of a dimension, with objects of `size` bytes.
+    """The result of one workload with objects of `size` bytes, at one value (`step`) of the varied quantity, such as
+    the number of keys.
 
     `private_mib` is the peak private memory of all server processes together. A skipped step has no `figure`, and
     `note` gives the reason.

@@ -2,8 +2,8 @@
 deleted.
 
 rclone reads the snapshot and the restored bucket, and the MD5 of each object must match the original upload. Writes and
-listings alternate between a bucket with snapshots and a bucket without, so that their ratio stays valid when the
-machine's speed changes.
+listings alternate between a bucket with snapshots and a bucket without, so that the ratio of the two buckets' timings
+stays valid when the machine's speed changes.
 """
 
 import base64

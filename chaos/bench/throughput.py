@@ -82,8 +82,8 @@ async def measure_throughput(
     time.
 
     The warm-up and the measurement are each extended to a multiple of `clients` operations, because slow operations
-    tend to finish together. The measurement stops early if all clients raise UsedUp. If that happens during the
-    warm-up, the warm-up is reported instead.
+    tend to finish together. The measurement stops early if all clients raise WorkloadExhausted. If that happens during
+    the warm-up, the warm-up is reported instead.
     """
     latencies: list[float] = []
     operations = [make(client) for client in range(clients)]
@@ -107,7 +107,7 @@ async def measure_throughput(
         before = len(latencies)
         await trio.sleep(duration_s)
         rounds = max(1, math.ceil((len(latencies) - before) / clients))
-        # An event would add overhead to every operation.
+        # Polls, because signalling a `trio.Event` would add overhead to every operation.
         while len(latencies) < before + rounds * clients:  # noqa: ASYNC110
             await trio.sleep(0.002)
 

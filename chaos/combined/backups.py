@@ -46,8 +46,8 @@ class BackupWorkload:
     async def _verify_and_back_up_after_faults(self) -> None:
         """After the faults, verify the retained backups, and then retry a new backup until it succeeds.
 
-        The cluster's status requires a new backup after a failed one. The retained backups are verified byte by byte
-        first, because the new backup would upload any data that they lack.
+        The cluster's status is not `ok` until a failed backup is followed by a successful one. The retained backups are
+        verified byte by byte first, because the new backup would upload any data that they lack and so hide the loss.
         """
         while not (self._site.directory / FILE_NAME).exists():  # noqa: ASYNC110 - waits for a wiped host to rejoin
             await trio.sleep(1)

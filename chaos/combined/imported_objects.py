@@ -32,7 +32,7 @@ _EXPIRING_BYTES = 6000
 _RULE = {
     "Filter": {"ObjectSizeGreaterThan": _EXPIRING_BYTES - 1},
     "Status": "Enabled",
-    # Only a few hours, because a lifecycle day lasts seconds in this test.
+    # These 9,000 days last only a few hours, because this test shortens a lifecycle day to seconds.
     "NoncurrentVersionExpiration": {"NoncurrentDays": 9000},
 }
 _PAUSE_S = 0.5

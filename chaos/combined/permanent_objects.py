@@ -82,7 +82,7 @@ class PermanentObjects:
             return
         shares: Mapping[str, int] = {}
         with trio.move_on_after(RECOVERY_TIMEOUT_S):
-            # The steward moves replicas.
+            # Polls while the steward rebalances the replicas.
             while not is_evenly_distributed(shares := await self._count_replicas_by_disk()):  # noqa: ASYNC110
                 await trio.sleep(_POLL_S)
             return

@@ -70,7 +70,7 @@ class RewriteWorkload(ErasureCodingWorkload):
         """Wait until every object has the expected storage class and redundancy scheme, and then verify all objects."""
         with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
             for target in self._bodies:
-                # Waits for the steward.
+                # Polls until the steward has rewritten the object.
                 while not await self._is_rewrite_complete(target.rpartition("/")[2]):  # noqa: ASYNC110
                     await trio.sleep(1)
         if waited.cancelled_caught:

@@ -55,13 +55,18 @@ NOTIFIED_WRITE_INTERVAL_S = 0.2
 """The pause between two writes that cause a notification."""
 
 BANK_CLIENTS = 2
+"""The number of clients that transfer money alongside the other workloads."""
+
 BANK_INTERVAL_S = 0.25
-"""The number of clients that transfer money alongside the other workloads, and the time between two operations of such
-a client."""
+"""The time between two operations of a client of the money transfer workload, when it runs alongside the other
+workloads."""
 
 FIRST_WRITES = 100
+"""The number of acknowledged writes to wait for before the first fault."""
+
 FIRST_WRITES_S_MAX = 120.0
-"""The number of acknowledged writes to wait for before the first fault, and the timeout for that wait."""
+"""The timeout for waiting until the clients' first writes are acknowledged. The first fault is injected after this
+wait."""
 
 WRITE_RESUME_TIMEOUT_S = 30.0
 """How long to wait for an acknowledged write after a fault, before injecting the next fault of that kind. The wait is

@@ -75,8 +75,8 @@ EXIT_POLL_S = 0.2
 
 RETRY_S = 1.0
 RETRIES_MIN = 60
-"""`RETRY_S` is the first pause after a failed command. The pause then doubles, but stays short enough that
-`RETRIES_MIN` retries fit into the command's timeout."""
+"""The minimum number of retries that must fit into an operator command's timeout. The pause between retries starts at
+`RETRY_S` and doubles, but stays short enough for this number."""
 
 
 @dataclass(eq=False)

@@ -21,7 +21,8 @@ from metaraft.storage.database import Store
 
 
 class ReferenceEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A log entry of the recorded member, and the set hash of the database rows after applying that entry."""
+    """A log entry of the member whose run was recorded, and the set hash (checksum) of all database rows after applying
+    that entry."""
 
     index: int
     term: int

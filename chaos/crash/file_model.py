@@ -68,7 +68,7 @@ class _File:
     durable: bytearray = field(default_factory=bytearray)
     cached: bytearray = field(default_factory=bytearray)
     pending: list[_UnsyncedChange[Change]] = field(default_factory=list)
-    version: int = 0  # incremented whenever the durable content changes
+    version: int = 0  # incremented whenever the file's durable content changes
 
 
 @dataclass(frozen=True)

@@ -349,8 +349,8 @@ class CrashStateSearch:
     def _check_state_cached(
         self, files: FileSystemModel, choice: CrashOutcome, checker: CheckerProcess, folder: Path, report: Report
     ) -> tuple[RecoveredState, bool]:
-        """Check a crash state unless an equal state was checked before. Return the result, and whether it came from the
-        cache."""
+        """Check a crash state unless an equal state was checked before. Return the result, and whether it is the cached
+        result of that earlier check."""
         identity = files.state_key(choice)
         if identity in self._results_by_state:
             return self._results_by_state[identity], True

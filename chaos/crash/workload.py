@@ -69,7 +69,8 @@ async def run(config: Config, operations: int, marks: int) -> None:
 
     async def write(bucket_id: int, remaining: Iterator[int]) -> None:
         for operation in remaining:
-            with contextlib.suppress(Refused):  # a refused command is also recorded in the log
+            # A refused command also gets a Raft log entry, so it counts as acknowledged.
+            with contextlib.suppress(Refused):
                 await client.commit(
                     make_command(operation, bucket_id), key=idempotency_key_of(operation), deadline=request_deadline()
                 )

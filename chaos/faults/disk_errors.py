@@ -32,8 +32,8 @@ DISK_SYSCALLS = ("fdatasync", "fsync", "pwrite64", "writev", "fallocate", "ftrun
 """The system calls with which the journal and the database write to the disk."""
 
 CALL_TIMEOUT_S = 30.0
-"""How long to wait for a serving member to make the Nth call. If it has not made the call by then, it will not make it
-under this load."""
+"""How long to wait for a serving member to make the system call that is set to fail. If it has not made the call by
+then, it will not make it under this load."""
 
 
 @dataclass(frozen=True)

@@ -58,8 +58,8 @@ FREE_BYTES_MIN = 48 * MIB
 
 REFUSED_S_MAX = 15.0  # time limit from filling the disk until a write is refused
 RESUMED_S_MAX = 30.0  # time limit from freeing the space until a write is accepted
-DELETES_S_MAX = 45.0  # time limit until deletes on a full disk are refused too
-BEHIND_S_MAX = 120.0  # time limit for a full member to fall behind, and again to catch up
+DELETES_S_MAX = 45.0  # time limit from filling the disk until even deletes are refused
+BEHIND_S_MAX = 120.0  # time limit for a member with a full disk to fall behind, and later to catch up
 DELETE_CLIENTS = 8
 FULL_S_MIN = 3.0
 TERMINATION_S_MAX = 60.0  # time limit for the subprocess to stop its cluster after SIGTERM

@@ -25,7 +25,8 @@ async def run(
 ) -> RunResult:
     """Repeatedly kill processes of a new cluster in `folder`.
 
-    `large` is passed to `Load`. By default it is true unless the target is the leader or a follower.
+    `large` makes the clients write large objects too (see `ClientLoad`). By default it is true unless the target is the
+    leader or a follower.
     """
     large = target not in ("leader", "follower") if large is None else large
     async with running_harness(LocalCluster(folder), "kill", target, large=large, **options) as harness:

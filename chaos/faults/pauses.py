@@ -24,11 +24,12 @@ TARGETS = ("leader", "follower", "chunkd")
 
 READERS = 12  # number of clients that read directly from the resumed leader
 READ_AFTER_RESUME_S = 1.0  # how long a resumed leader receives direct reads
-READS_MIN = 10  # minimum reads per client, even if they take longer than AWAKE_S
+READS_MIN = 10  # minimum reads per client, even if they outlast READ_AFTER_RESUME_S
 READ_INTERVAL_S = 0.01  # pause between direct reads, to leave CPU time for the member and the checker
 
 SETTLED_S = 2.0
-"""The time after the start of a pause from which clients should not notice it, unless the leader is paused.
+"""The time from pausing a process until clients should have stopped noticing the pause. It does not apply if the paused
+process is the leader.
 
 For a short pause, half of its duration is used instead.
 """
@@ -51,7 +52,7 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
         leader = await harness.members.wait_for_leader()
     [victim] = harness.choose_victims(harness.run.target, leader.name, number)
     if victim == leader.name and not await _read_directly(harness, leader, harness.load.keys_in_use()[0]):
-        return None  # missed: the member lost the leadership, or direct reads do not reach it
+        return None  # the fault missed: the member lost the leadership, or direct reads cannot reach it
 
     async def measure_silence() -> None:
         harness.run.add_sample(SILENCE_SAMPLE, silence := await harness.wait_for_writes_to_resume(began))

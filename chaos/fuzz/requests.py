@@ -45,8 +45,8 @@ _TOKENS = (
     *(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
 )
 _RACE_MESSAGE = b"has just been"
-"""A text in the message of a 503 that results from a concurrent change or deletion of the same resource. Such a 503 is
-expected too."""
+"""A text in the message of a 503 that results from a concurrent change or deletion of the same resource. Such a 503
+does not count as a failure."""
 
 _VISIBLE = bytes(range(0x21, 0x7F))
 _LINE_ENDS = re.compile(rb"[\0-\x08\n-\x1f\x7f]")

@@ -115,7 +115,8 @@ class Connection:
         `path` must already be URL-encoded, and `headers` must be complete header lines. Each piece of `body` is sent
         before the next piece is read. With `count_only`, the response body is discarded and only its size is returned.
 
-        Raises NotSent if no connection can be opened, and ConnectionFailed if the connection fails or times out later.
+        Raises RequestNotSent if no connection can be opened, and ConnectionFailed if the connection fails or times out
+        later.
         """
         length = len(body) if isinstance(body, bytes) else size
         if self._signer is not None:
@@ -135,7 +136,7 @@ class Connection:
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, httptools.HttpParserError) as error:
             self.close_nowait()
             raise ConnectionFailed(f"{method} {path}: {error!r}") from error
-        except BaseException:  # includes cancellation: the next request would read this response
+        except BaseException:  # also on cancellation, or the next request would read this request's response
             self.close_nowait()
             raise
 

@@ -11,7 +11,7 @@ from cluster.errors import Refused
 
 
 def run_ip_command(*arguments: str) -> str:
-    """Run `run_ip_command`, and return its output."""
+    """Run the `ip` command of iproute2 with these arguments, and return its output."""
     return subprocess.run(["ip", *arguments], check=True, capture_output=True, text=True).stdout  # noqa: S603, S607
 
 

@@ -140,7 +140,7 @@ class ClusterProcesses:
                 stdout=log,
                 stderr=log,
                 process_group=0,
-                # Only calls prctl, which is resolved before the fork.
+                # This hook is safe after a fork: it only calls prctl, which is looked up beforehand.
                 preexec_fn=make_parent_death_hook(),  # noqa: PLW1509
             )
         if wait:

@@ -40,9 +40,11 @@ CHUNK_BYTES = 5000
 snapshots also test garbage collection."""
 
 SNAPSHOT_S = 1.0
+"""The pause between two bucket snapshots of the auditor."""
+
 SNAPSHOTS_KEPT = 12
-"""The pause between two snapshots, and the number of snapshots that are kept. With these values, most snapshots live
-longer than the cluster's garbage collection delay."""
+"""The number of bucket snapshots that the auditor keeps. With this many, most snapshots exist for longer than the
+cluster's garbage collection delay."""
 
 REQUEST_TIMEOUT_S = 300.0
 """How long to retry a request that must eventually succeed."""
@@ -92,10 +94,10 @@ class BankWorkload:
         self._numbers = itertools.count(INITIAL_VALUE + 1)
         self._contents: dict[str, _AccountContent] = {}  # every content that a client has sent, by ETag
         self._snapshots: list[_Snapshot] = []
-        self._coin = INITIAL_VALUE  # the number in the coin's key, as last seen by any client
+        self._coin = INITIAL_VALUE  # the number in the key of the coin (the renamed object), as last seen
 
     async def create_accounts(self) -> None:
-        """Create the bucket, the accounts and the coin."""
+        """Create the bucket, the account objects, and the coin (the object that is only ever renamed)."""
         await self._send_with_retries("PUT", bucket_path(BUCKET))
         for key in (*ACCOUNTS, COIN):
             content = self._register_content(key, INITIAL_VALUE, INITIAL_BALANCE * (key != COIN))
@@ -152,7 +154,7 @@ class BankWorkload:
     async def _transfer(self, connections: Sequence[Connection]) -> None:
         """Move money between two random accounts in a transaction.
 
-        Some transfers also require a third account to be unchanged, or rename the coin.
+        Some transfers also require a third account to be unchanged, or rename the coin (the object that tests renames).
         """
         random, number = self._random, next(self._numbers)
         keys = random.sample(ACCOUNTS, random.randint(2, 3))
@@ -182,7 +184,7 @@ class BankWorkload:
                     self._record_write_outcome(transfer, await self._send(random.choice(connections), *request))
 
     async def _rename_coin(self, connection: Connection) -> None:
-        """Rename the coin with S3's RenameObject."""
+        """Rename the coin (the object that is only ever renamed) with S3's RenameObject."""
         old, new = self._coin, next(self._numbers)
         rename = Transaction("rename", trio.current_time(), None, {COIN: old}, {COIN: new})
         target, headers = (
@@ -291,8 +293,8 @@ class BankWorkload:
     # ---- checking responses and sending requests
 
     def _verify_listing(self, bucket: str, page: Response) -> dict[str, int] | None:
-        """Check that a listing has all accounts, the initial total balance and exactly one coin, and return each key's
-        value number.
+        """Check that a listing has all accounts, the initial total balance and exactly one coin (the object that tests
+        renames), and return the number of the transfer that wrote each key.
 
         Otherwise records a violation and returns None.
         """

@@ -66,12 +66,14 @@ class ContentRegistry:
         return BodySpec(key, self._made, max(size, _HEAD.size))
 
     def add(self, key: str, etag: str, body: BodySpec) -> int:
-        """Register that `body` may be written to `key`, and return the number of this value."""
+        """Register that `body` may be written to `key`, and return the number that identifies this content in the key's
+        history."""
         self._bodies[etag] = body
         return self.add_copy(key, etag)
 
     def add_copy(self, key: str, etag: str) -> int:
-        """Register that an already registered body may be copied to `key`, and return the number of this value."""
+        """Register that an already registered body may be copied to `key`, and return the number that identifies this
+        content in the key's history."""
         values = self._values.setdefault(key, {})
         return values.setdefault(etag, len(values) + 1)
 

@@ -81,7 +81,7 @@ def _next_states(ordered: Sequence[Operation], ends: Sequence[float], done: int,
         limit = min(limit, ends[index])
         candidates.append(index)
     found: list[tuple[int, int]] = []
-    reachable = {value}  # skips unacknowledged writes that lead to one of these values again
+    reachable = {value}  # unacknowledged writes are skipped if their value is already in this set
     for index in candidates:
         operation = ordered[index]
         after = done | 1 << index

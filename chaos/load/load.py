@@ -308,7 +308,7 @@ class ClientLoad:
                     self.history.violations.append(f"{what} {key}: {invalid}")
         else:
             self.history.discard_operation(operation)
-            # 416 is allowed, because a smaller object may have replaced this one.
+            # 416 is allowed, because the object may have been overwritten with one too small for the range.
             if response is not None and (span is None or response.status != 416):
                 self._check_success(response, f"{what} {key}")
 

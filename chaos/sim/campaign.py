@@ -1,6 +1,7 @@
 """Runs a simulator with many seeds, in one process or several, and adds up the results.
 
-Each parallel job is a `python -m chaos` subprocess that runs its share of the seeds and prints its tally as JSON.
+Each parallel job is a `python -m chaos` subprocess that runs some of the seeds and prints their combined results as
+JSON.
 """
 
 import math
@@ -111,7 +112,7 @@ def run_in_parallel(
 
 
 def sum_tallies(tallies: Iterable[Tally]) -> Tally:
-    """Return the sum of several tallies."""
+    """Add up the results of several batches of seeds."""
     tallies = list(tallies)
     counts: Counter[str] = Counter()
     broken: dict[str, str] = {}
@@ -131,17 +132,17 @@ def sum_tallies(tallies: Iterable[Tally]) -> Tally:
 
 
 def encode_tally(tally: Tally) -> bytes:
-    """Encode the tally as one JSON line for the `--tally` file."""
+    """Encode the combined results of several seeds as one JSON line for the `--tally` file."""
     return _encode(tally) + b"\n"
 
 
 def sum_tally_file(file: Path) -> Tally:
-    """Read a file with one JSON tally per line, and return the sum of the tallies."""
+    """Read a `--tally` file, which has the results of one batch of seeds per line, and return their sum."""
     return sum_tallies(_decode(line) for line in file.read_bytes().splitlines())
 
 
 def format_report(tally: Tally) -> str:
-    """Format the tally as a readable report."""
+    """Format the combined results of several seeds as a readable report."""
     faults = {
         name.removeprefix(FAULT_PREFIX): count for name, count in tally.counts.items() if name.startswith(FAULT_PREFIX)
     }

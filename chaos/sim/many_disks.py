@@ -1,4 +1,4 @@
-"""Measures the cost of requests, idle processes and the steward's background passes in a cluster with many disks.
+"""Measures the cost of requests, idle processes and the steward's background tasks in a cluster with many disks.
 
 The API's data path, the steward and the state machine are the product's own code. They run in one process and in
 virtual time, with the daemons and the network of `chaos.sim.chunks`. So the CPU time excludes HTTP, TLS, Raft and file
@@ -110,7 +110,7 @@ def run_on_simulated_site(disks: int, play: Callable[[Site], Awaitable[None]]) -
 def measure_costs(disks: int, objects: int) -> list[Cost]:
     """Measure all costs in a cluster with `disks` disks and `objects` objects of one chunk each.
 
-    Raises RuntimeError if a pass of the steward leaves work undone.
+    Raises RuntimeError if a background task of the steward leaves work undone.
     """
     costs: list[Cost] = []
     run_on_simulated_site(disks, lambda site: _Measurement(site, objects, costs).run())
@@ -176,7 +176,7 @@ class _Measurement:
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measure("garbage collection", "chunk", chunks):
             for name in ("first", "second"):  # the first round only removes the references
-                # Creates a later revision, so that the horizon can advance.
+                # Creates a later revision, so that the garbage collection horizon can advance past the deletions.
                 await _commit(meta, CreateBucket(name, "owner", SCHEME))
                 horizon.add_sample(meta.state_time_ms, self._site.state.revision())
                 await collector.run_round(epoch, tally)

@@ -56,7 +56,7 @@ def simulate_with_clocks(
     """Run `play` for one seed in a `ClockedWorld`, whose leader can have a wrong clock, and return the outcome."""
     world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
     world.operations_left = operations
-    # Small steps, so that a scan also stops between the versions of one key.
+    # Uses few rows per step, so that a lifecycle scan also stops between the versions of one key.
     with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):
         run_seed(world, partial(play, world))
     return build_outcome(world, stewards, "stewards")

@@ -55,7 +55,8 @@ CHUNKS_PER_S = 2
 """The cluster's limit on the repair rate. It is so low that a repair lasts several times `horizon_s`."""
 
 OUT_OF_ORDER_MAX = 8
-"""The number of non-urgent files that a steward may repair before one of its urgent files.
+"""The number of non-urgent files that a steward may repair before one of its urgent files, which belong to chunks that
+lack at least two files.
 
 The stewards share the rate limit evenly, so the repair order holds only within each steward.
 """
@@ -101,7 +102,8 @@ class _RepairScenario:
         self._urgent: set[bytes] = set()  # missing files of the chunks that lack at least two files
         self._first_urgent: set[bytes] = set()  # the urgent files at the time of the disk loss
         self._ahead = Counter[str]()  # non-urgent files that each steward repaired while urgent files were waiting
-        self._ended: set[tuple[int, int | None]] = set()  # (scan, slice) pairs that have finished
+        # Pairs of (scan number, slice of the key space) that have finished.
+        self._ended: set[tuple[int, int | None]] = set()
         self._progress = RepairProgress(b"", "counting", 0, 0)
 
     async def play(self, nursery: trio.Nursery) -> None:
@@ -138,7 +140,7 @@ class _RepairScenario:
             f"the repair exceeded its rate limit: {len(files)} files took only {took_s:.0f} s",
             holds=len(files) <= CHUNKS_PER_S * took_s + 3,
         )
-        # Each steward has a third of the slices, but the chunks fall into the slices by chance.
+        # Each steward has a third of the key space, but its number of chunks varies by chance.
         spread = 4 * (2 / 9 / len(files)) ** 0.5
         self._require(
             "division",

@@ -71,7 +71,7 @@ def simulate_bucket_snapshots(
 
 
 def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
-    # So that rewriting a part takes several commands.
+    # Allows one chunk per command, so that rewriting a part takes several commands.
     with patch.object(version, "staged_references_max", lambda _scheme: 1):
         return simulate_with_clocks(play, seed, operations, transcript)
 

@@ -34,8 +34,8 @@ OPERATIONS = 100
 KEYS = 16
 
 SETTLE_S = 60
-"""The time within which the stewards' shares must become fair. It covers a pause, a lease timeout and several
-handovers."""
+"""The time within which the key space must be divided fairly among the stewards. It covers a pause, a lease timeout and
+several handovers."""
 
 _STEWARDS = (OLD_RELEASE_STEWARD, FAILING_STEWARD, "steward1", "steward2")
 

@@ -57,8 +57,8 @@ TABLES = {
 
 @dataclass
 class WorkloadResult:
-    """The result of one workload on all stores. If Trilith was profiled, `causes` has the share of its CPU time for
-    each cause."""
+    """The result of one workload on all stores. If Trilith was profiled, `causes` has the fraction of its CPU time in
+    each category, such as Python, kernel or TLS."""
 
     workload: str
     clients: int

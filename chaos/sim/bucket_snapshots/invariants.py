@@ -72,7 +72,8 @@ _COUNTED_COMMANDS = (
     AdvanceJob,
 )
 _TRIM_BATCH_ROWS = (1, 3, 250)
-"""Choices for the number of rows that one command trims. Small batches let other commands run in between."""
+"""The batch sizes from which the simulator chooses, for the command that deletes expired history rows. Small batches
+let other commands run in between."""
 
 _BEFORE_HISTORY_MS = 30_000
 """How far before the start of the history the checker also reads. Such a read may be refused, but must never return

@@ -31,7 +31,7 @@ class Stripes:
         self.fragments = {chunk_id: self._encode_fragments(data) for chunk_id, data in _DATA.items()}
         self.ids = {chunk_id: [one.fragment_id for one in some] for chunk_id, some in self.fragments.items()}
         self.stripe_of = {name: chunk_id for chunk_id, names in self.ids.items() for name in names}
-        # Every fragment is smaller than a block, so all its bytes are in its tail.
+        # Every fragment is smaller than a block, so all its bytes are in `tail`, the final partial block.
         self.data = {one.fragment_id: one.tail for some in self.fragments.values() for one in some}
 
     def _encode_fragments(self, data: bytes) -> list[Fragment]:

@@ -51,8 +51,8 @@ class Daemon:
         self.start()
 
     def start(self) -> None:
-        """Start or restart the daemon, which loses its in-memory record of acknowledgements and of reported
-        problems."""
+        """Start or restart the daemon, which loses its in-memory record of the revisions at which it acknowledged
+        chunks, and of reported problems."""
         assert not self.disk.lost, (
             "a daemon must not start on a lost disk: it would acknowledge files that the checker considers gone"
         )
@@ -93,7 +93,8 @@ class Daemon:
         self.disk.relied_on[chunk_id] = trio.current_time()
 
     def renew(self, ids: Sequence[bytes], seen: int, disk_id: bytes) -> list[bool]:
-        """Renew the acknowledgements of chunks without reading their data, and return which of the chunks exist."""
+        """Protect chunks from garbage collection by acknowledging them again at revision `seen`, without reading their
+        data. Return which of the chunks exist."""
         self._check_writable(disk_id)
         there = [chunk_id in self.disk.replicas for chunk_id in ids]
         for chunk_id, has in zip(ids, there, strict=True):
@@ -136,7 +137,8 @@ class Daemon:
             raise Corrupt("ChunkCorrupt", "a block does not match its hash")
 
     def report(self, chunk_id: bytes) -> Verdict:
-        """Verify a replica, quarantine it if it is corrupt, and return the verdict."""
+        """Verify a replica that a reader reported as corrupt, quarantine it if it is corrupt, and return the result of
+        the check."""
         good = self.disk.replicas.get(chunk_id)
         if good:
             self.disk.relied_on[chunk_id] = trio.current_time()
@@ -154,8 +156,8 @@ class Daemon:
             self.report(chunk_id)
 
     def set_current_revision(self, boot: bytes, revision: int) -> None:
-        """Set the current revision, which stands in for the acknowledged revisions that the daemon lost when it
-        restarted."""
+        """Set the current metadata revision. A restarted daemon has forgotten at which revisions it acknowledged its
+        chunks, and assumes this revision for them."""
         self.seen.set_current_revision(1, boot, revision)
 
     def status(self) -> NodeStatus:

@@ -14,8 +14,8 @@ INTERVAL_S = 1.0
 """Mean time between two faults."""
 
 SCRUB_S = 60.0
-"""The time after the last fault within which each daemon scrubs its replicas. Until then, the steward can encounter
-corrupt replicas."""
+"""The time after the last fault within which each daemon scrubs its replicas. Until that scrub, corrupt replicas remain
+undetected, so the steward may encounter them."""
 
 
 class Faults:

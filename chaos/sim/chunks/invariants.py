@@ -78,7 +78,7 @@ class InvariantChecker:
             schemes[scheme] = chunk
             if chunk.count:
                 referenced.append((chunk_id, scheme, before, chunk))
-        # After all rows are updated, because a stripe has several rows.
+        # The checks run only after all rows are updated, because a stripe consists of several rows.
         for chunk_id, scheme, before, chunk in referenced:
             self._check_chunk(chunk_id, chunk)
             if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
@@ -219,7 +219,8 @@ class InvariantChecker:
         return [disk.disk_id for disk in rank_disks(chunk_id, active)[: parse_scheme(scheme).disks]]
 
     def unsettled_reason(self, rows: MemoryRows) -> str | None:
-        """Describe a difference from the expected final state, or return None if the cluster has settled."""
+        """Describe how the cluster still differs from its expected final state (each chunk intact on the right disks,
+        and no garbage), or return None if it does not differ."""
         for kind in (Kind.TRASH, Kind.ZERO, Kind.CONVERSION, Kind.UPLOAD):
             start = space_key(1, kind)
             if rows.first(start, prefix_range_end(start)) is not None:

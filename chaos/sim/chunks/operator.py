@@ -106,11 +106,11 @@ class Operator:
         disk, disks = await self._pick_dispensable_disk(ACTIVE_DISKS_MIN), (await self._admin.read_space()).disks
         if disk is None or await why_coding_is_unsupported(self._admin, disks, replace(disk, state="removed")):
             return
-        # A draining disk still counts for its zone.
+        # Also checks the state during the drain, in which the draining disk still counts for its zone.
         if await why_coding_is_unsupported(self._admin, disks, replace(disk, weight=0)):
             return
         plan = await plan_drain(self._admin, disk.node)
-        # Simulated disks report no free bytes.
+        # Forces the drain, because simulated disks report no free bytes.
         await self._retry_until_success(lambda: apply_change(self._admin, plan, force=True))
         await self._retry_until_success(lambda: self._remove_drained_node(disk.node))
         daemon = self._cluster.daemons[disk.node]

@@ -29,8 +29,8 @@ KEYS = 100
 """The number of distinct keys in each bucket."""
 
 ARCHIVE, ARCHIVE_SHARE, ARCHIVE_FILLED = "archive", 0.02, 200
-"""The name of the bucket with long-lived objects, its share of the operations, and the number of initial operations (on
-all buckets) during which it is filled faster."""
+"""The name of the bucket with long-lived objects, the fraction of operations that use it, and the number of initial
+operations (on all buckets) during which it is filled faster."""
 
 PAUSE_S = 0.15
 """Mean time between two operations of a client."""

@@ -96,8 +96,8 @@ class World:
         return self.is_faulty and self.random.random() < probability
 
     def random_message_delay(self) -> float:
-        """Return a random message delay in seconds: usually a few milliseconds, and rarely up to half of
-        `horizon_s`."""
+        """Return a random message delay in seconds: usually a few milliseconds, and rarely up to half of the garbage
+        collection delay `horizon_s`."""
         draw = self.random.random()
         if self.is_faulty and draw < 0.01:
             return self.random.random() * (TIMINGS.horizon_s / 2 if draw < 0.001 else 1.0)

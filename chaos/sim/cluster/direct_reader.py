@@ -37,7 +37,8 @@ PAUSE_PROBABILITY, PAUSE_S = 0.002, 1.5
 election."""
 
 RECONNECT_PROBABILITY = 0.01
-"""The probability that the reader, before a read, drops the notices of member processes that have exited."""
+"""The probability that a direct reader, before a read, drops the published statuses (notices) of member processes that
+have exited."""
 
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
@@ -63,7 +64,7 @@ class DirectReader:
         self._world.schedule(2 * INTERVAL_S * self._random.random(), self._start_read)
 
     def has_lost_a_member(self) -> bool:
-        """Return whether one of the member processes whose notices this reader uses has exited."""
+        """Return whether one of the member processes whose published statuses (notices) this reader uses has exited."""
         return any(process.member.process is not process for process in self._processes.values())
 
     def _start_read(self) -> None:
@@ -132,8 +133,8 @@ class DirectReader:
 
 
 class HostReader(DirectReader):
-    """A direct reader with one member on its own host, which it picks again for each read. It requests the notices of
-    members on other hosts."""
+    """A simulated API process that reads the database of the member on its own host. It picks that member again for
+    each read, and requests the published statuses (notices) of the members on other hosts."""
 
     _local: Process
 
@@ -164,8 +165,8 @@ class HostReader(DirectReader):
 
 
 class RemoteReader(DirectReader):
-    """A direct reader without a member on its host. It sends its query to a random member, and requests the notices of
-    other members. The calls arrive in any order."""
+    """A simulated API process that reads directly although its host has no member. It sends its query to a random
+    member, and requests the published statuses (notices) of other members. The calls arrive in any order."""
 
     _queried_process: Process
     _found: list[Notice | None]
@@ -202,11 +203,11 @@ class RemoteReader(DirectReader):
 
 
 class ListingReader(DirectReader):
-    """A direct reader that computes a read index from the notices of some members, and then lists a bucket at a random
-    member."""
+    """A simulated API process that computes a Raft read index from the published statuses (notices) of some members,
+    and then lists a bucket at a random member."""
 
     def schedule_next_read(self) -> None:
-        # Less often, because a listing is expensive to check against the model.
+        # Runs less often than the other readers, because a listing is expensive to check against the model.
         self._world.schedule(4 * INTERVAL_S, super().schedule_next_read)
 
     def _sent_query(self) -> ListObjects:

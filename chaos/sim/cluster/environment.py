@@ -52,7 +52,8 @@ def log_retention_allowance(tail_bytes: int) -> RetentionLimits:
 
 
 def initial_incarnation(slot: int) -> str:
-    """Return the initial incarnation id of the member in a slot."""
+    """Return the initial incarnation id of the member with the number `slot`. This id identifies a member together with
+    its stored data."""
     return f"{slot:032x}"
 
 

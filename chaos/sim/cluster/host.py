@@ -13,7 +13,8 @@ from chaos.sim.cluster.world import World
 
 
 class Machine[P: HostedProcess]:
-    """The simulated machine of one member slot. `process` is None while no process is running."""
+    """The simulated machine of one Raft member, which has the number `slot`. `process` is None while no process is
+    running."""
 
     def __init__(self, world: World, slot: int) -> None:
         self.world = world

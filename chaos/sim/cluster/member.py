@@ -33,8 +33,8 @@ from metaraft.state import machine
 SECTOR_BYTES = 512
 
 SYNC_CALLS = (1, 2, 2, 3, 5)
-"""Choices for the number of the disk call at which a process dies during a sync. Most syncs make two calls: a write and
-an fdatasync."""
+"""The values from which the simulator picks N, to kill a process at the Nth disk call of a sync. Most syncs make two
+calls: a write and an fdatasync."""
 
 RESTART_S = 0.5
 """Mean time until a crashed process is restarted. The real supervisor waits 0.2 s at first, and then longer."""
@@ -114,8 +114,7 @@ class Member[P: MemberProcess](Machine[P]):
         self.crash_after: int | None = None
         """The number of crash points until the process dies, or None if no crash is scheduled."""
         self.sync_crash_after: int | None = None
-        """The number of the disk call in its next sync at which the process dies, or None if no such crash is
-        scheduled."""
+        """If this is N, the process dies at the Nth disk call of its next sync. None if no such crash is scheduled."""
         self.power_fails = False
         """Whether the next crash is a power cut of the machine, rather than the death of only the process."""
         self.power_fails_next = False

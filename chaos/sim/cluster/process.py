@@ -105,8 +105,8 @@ class Process(MemberProcess):
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
     def notice_for_remote_reader(self, applied: int) -> bytes:
-        """Return this member's encoded notice for a reader on another host, whose local database has applied up to
-        `applied`."""
+        """Return the encoded status (notice) that this member sends to a direct reader on another host, whose local
+        database has applied the log up to index `applied`."""
         return self._notices.encode(
             self.logic.status, applied, self.logic.unapplied.keys_changed_after(applied), 0.0, offered=True
         )
@@ -232,7 +232,8 @@ class Process(MemberProcess):
     # ---- the Ready loop (metaraft.server.ready_loop)
 
     def wake(self) -> None:
-        """Schedule a step of the Ready loop: now, or after the step that is in progress."""
+        """Schedule a step of the Ready loop, which processes the Raft core's output: now, or after the step that is in
+        progress."""
         self._woken = True
         if not self._stepping:
             self._stepping = True

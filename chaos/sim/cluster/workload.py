@@ -283,8 +283,8 @@ class Workload:
         return None
 
     def _forget_target(self, request: Request) -> None:
-        """Update the client's memory after a request that returned nothing to remember, or whose target does not
-        exist."""
+        """Forget the ETag or the multipart upload that a request referred to, because the response shows that the
+        object does not exist or that the upload is finished."""
         match request.query or request.command:
             case GetObject(bucket, key):
                 self._etags[bucket, key] = None

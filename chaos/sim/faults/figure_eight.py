@@ -52,7 +52,8 @@ class FigureEight(Scenario):
         return self.leader_among([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
 
     def _reelect_old_side(self) -> None:
-        """Step (c): isolate the successor, so that its voters elect one of the two members that have the old entry."""
+        """Step (c) of figure 8: isolate the second leader, so that the members that voted for it elect one of the two
+        members that have the old entry."""
         self.partition([self._successor], self.cluster.slots)
         self.reconnect(self._old, self._voters)
         self.when(self._old_side_leads_again, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
@@ -62,8 +63,8 @@ class FigureEight(Scenario):
         return bool(self._again)
 
     def _voter_has_old_entry(self) -> bool:
-        """Return whether one of the voters has received the old entry. At that moment it has no entry of the new term
-        yet."""
+        """Return whether one of the members that voted for the second leader has received the old entry. At that moment
+        it has no entry of the new term yet."""
         return any(self.last_index(slot) >= self._old_index for slot in self._voters)
 
     def _hold_appends(self) -> None:
@@ -78,7 +79,8 @@ class FigureEight(Scenario):
         return 1 + sum(match >= self._old_index for match in matches) > len(self.cluster.slots) // 2
 
     def _overwrite_old_entry(self) -> None:
-        """Step (d): let the voters, which have the old entry, elect the successor, which then overwrites the entry."""
+        """Step (d) of figure 8: let the followers that have received the old entry elect the second leader again, which
+        then overwrites the entry."""
         self.partition(self._old, [*self._voters, self._successor])
         self.reconnect([self._successor], self._voters)
         self.when(

@@ -40,7 +40,7 @@ KINDS: dict[str, Inject] = {}
 """The function that injects each kind of fault, by the name under which the report counts it."""
 
 ELECTION_KINDS: set[str] = set()
-"""The kinds of faults that cause elections. A seed with colliding elections uses only these kinds."""
+"""The kinds of faults that cause elections. A seed whose timings make elections collide uses only these kinds."""
 
 SCENARIOS = ("re-elected leader", "replaced entry", "late answers", "stale reads", "late snapshot", "slow leader")
 """The fault kinds that are scripted scenarios. A scripted seed uses only these, so that no other fault disturbs

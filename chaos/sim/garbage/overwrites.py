@@ -15,7 +15,8 @@ from chunkd.store.seen_revisions import SHARDS
 PUTS_PER_S = 2000
 
 LATE_PERIODS = 8
-"""The number of garbage collection rounds by which garbage and acknowledgements may outlast `horizon_s`.
+"""The number of garbage collection rounds by which garbage, and a daemon's in-memory records of acknowledged puts, may
+outlast `horizon_s`.
 
 Lowering the reference counts, sampling, marking, deleting and forgetting each wait for a round.
 """

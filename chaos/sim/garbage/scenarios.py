@@ -64,7 +64,8 @@ async def check_deletion_backlog(site: Site) -> None:
 
 
 async def check_horizon_during_slow_marking(site: Site) -> None:
-    """Check that the garbage collection horizon keeps advancing while marking waits for slow disks."""
+    """Check that the garbage collection horizon (the revision before which unreferenced chunks may be deleted) keeps
+    advancing while marking waits for slow disks."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 15.0))
     make_garbage(site, 700)
     await trio.sleep_until(10)
@@ -107,7 +108,8 @@ async def check_late_acknowledgement(site: Site) -> None:
 
 
 async def check_acknowledgements_expire(site: Site) -> None:
-    """Check that daemons drop old acknowledgements from memory even if there is no garbage to delete."""
+    """Check that chunk daemons drop their in-memory records of old acknowledged puts even if there is no garbage to
+    delete."""
     site.put_object("kept", [site.world.random.randbytes(32)])
     for _ in range(40):
         site.put_object("empty", [])
@@ -120,7 +122,8 @@ async def check_acknowledgements_expire(site: Site) -> None:
 
 
 async def check_paused_cluster(site: Site) -> None:
-    """Check that while a restored cluster is paused, daemons delete nothing but still drop old acknowledgements."""
+    """Check that while a restored cluster is paused, chunk daemons delete nothing but still drop their in-memory
+    records of old acknowledged puts."""
     site.state.rows.put(PAUSE_KEY, b"")
     await site.nodes.space.read(since=trio.current_time())
     make_garbage(site, 10)
@@ -162,8 +165,8 @@ async def check_late_deletion(site: Site) -> None:
 
 
 async def check_surplus_replicas(site: Site) -> None:
-    """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without a sweep for
-    orphans."""
+    """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without waiting for the
+    periodic search for orphaned replicas."""
     site.scheme = Replicated(2)
     site.commit(SetScheme(BUCKET, site.scheme))
     site.put_object("kept", [chunk_id := site.world.random.randbytes(32)])

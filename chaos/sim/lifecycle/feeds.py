@@ -93,7 +93,7 @@ def _version_summary(version: Version) -> _VersionSummary:
 
 
 class Target:
-    """A simulated target that records what one subscription has delivered.
+    """A simulated notification target that records what one change feed subscription has delivered.
 
     It rejects all deliveries while it is down, and the changes of the key in `rejected_key`.
     """
@@ -109,7 +109,8 @@ class Target:
         self.rejected_key = ""
 
     async def receive(self, what: Change | FeedGap, sender: Process) -> None:
-        """Receive a change or a gap. A simulated failure may occur before or after the target has recorded it."""
+        """Receive a change, or a gap (a report that changes were trimmed from the feed before delivery). A simulated
+        failure may occur before or after the target has recorded it."""
         world = self._world
         await world.clock.sleep(world.random_message_delay())
         await sender.wait_until_resumed()
@@ -145,7 +146,7 @@ class Target:
                 return
 
     def first_missing_change(self) -> Change | None:
-        """Return a change that was neither delivered nor covered by a delivered gap, or None."""
+        """Return a change that was neither delivered nor reported to the target as trimmed from the feed, or None."""
         for change in self._checker.changes.get(self._bucket, ()):
             if change.revision not in self._received_revisions and not any(
                 gap.from_ms <= change.time_ms <= gap.to_ms for gap in self._gaps

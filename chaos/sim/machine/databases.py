@@ -139,7 +139,7 @@ class _WriteTransaction:
             if os.pread(inode.fd, PAGE_BYTES, start) != before:
                 inode.make_durable()
                 inode.drive.changed[inode] = None
-                # Use the bytes that are really on the drive.
+                # If an earlier sync of this page failed, use the older bytes that are really on the drive.
                 before = inode.failed.pop(start // PAGE_BYTES, before)  # noqa: PLW2901
                 if not self._database.syncs_header:
                     inode.dirty[start // PAGE_BYTES] = before

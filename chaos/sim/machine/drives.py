@@ -188,7 +188,7 @@ class Drive:
     def sync(self, inode: Inode | None) -> None:
         """Sync a file or a directory, or the entire drive if `inode` is None. Raises OSError if a sync failure is
         scheduled."""
-        is_early = WORLD.random.random() < 0.3  # an early sync misses what other threads write while it runs
+        is_early = WORLD.random.random() < 0.3  # if set, the sync misses what other threads write while it runs
         (self.begin_call if is_early else self.wait_for_sync)()
         if inode is not None and inode.dirty:
             self.maybe_fail_sync(inode)

@@ -35,13 +35,13 @@ _FREED = "bucket snapshots: versions that no snapshot or history needs are freed
 
 @mutant("reads half a transaction directly", Transact, "changed_keys", _ATOMIC)
 def _(_original: Any, self: Transact) -> tuple[str]:
-    """a member's notice to direct readers lists only the first key that a transaction changes"""
+    """the pending keys that a member publishes for direct readers include only the first key of a transaction"""
     return (self.operations[0].key,)
 
 
 @mutant("reads half a rename directly", RenameObject, "changed_keys", _ATOMIC)
 def _(_original: Any, self: RenameObject) -> tuple[str]:
-    """a member's notice to direct readers lists only the new key of a rename, and omits the old key"""
+    """the pending keys that a member publishes for direct readers omit the old key of a rename"""
     return (self.key,)
 
 

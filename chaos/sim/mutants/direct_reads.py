@@ -34,7 +34,7 @@ def _record_keys_at_execution(original: Any, self: Process, number: int) -> None
     (Process, "_execute_entries", _record_keys_at_execution),
 )
 def _(*_: Any) -> None:
-    """the leader's notice lists a key only when it executes the write, which a follower may have applied earlier"""
+    """the leader reports a write to direct readers only when it executes it, which a follower may do earlier"""
 
 
 @mutant("reads unapplied keys directly", notices, "_may_lack_write_to", "direct reads, condition 3")
@@ -51,7 +51,7 @@ def _(*_: Any) -> tuple[str, ...]:
 
 @mutant("reads directly without a majority", notices, "find_leader_current_for_key", "direct reads, condition 1")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
-    """a direct reader trusts the leader's notice without confirmation from a majority"""
+    """a direct reader trusts the leader's published status without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], key, not_before)
 
 
@@ -63,13 +63,13 @@ def _(original: Any, self: NoticeEncoder, status: CoreStatus, _applied: int, *re
 
 @mutant("trusts a follower that lags", UnappliedKeys, "keys_changed_after", "direct reads on several hosts")
 def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
-    """the leader's notice lists the keys that its own database lacks, not the keys that the follower's lacks"""
+    """the leader tells direct readers which keys its own database lacks, not which keys the follower's lacks"""
     return self.keys
 
 
 @mutant("takes answers of any member", notices, "is_leader_answer_current", "direct reads without a database")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
-    """a direct reader accepts a member's answer although the notices confirm another member as the leader"""
+    """a direct reader accepts a member's answer although the majority confirms another member as the leader"""
     return original(found, key, not_before) or (found[0] and notices.find_confirmed_leader(found, not_before))
 
 
@@ -101,5 +101,5 @@ def _(original: Any, found: Any, not_before: float) -> Any:
 # polling its sockets.
 @mutant("trusts notices of the dead", DirectReader, "has_lost_a_member", "direct reads, condition 2")
 def _(*_: Any) -> bool:
-    """a direct reader still trusts the notice of a member process that has exited"""
+    """a direct reader still trusts the published status of a member process that has exited"""
     return False

@@ -1,5 +1,5 @@
-"""Mutants of the rules by which garbage collection keeps up with deletions. The scenarios of `chaos.sim.garbage` must
-find them."""
+"""Mutants (planted bugs) of the rules by which garbage collection keeps up with deletions. The scenarios of
+`chaos.sim.garbage` must find them."""
 
 from collections.abc import Callable
 from functools import partial
@@ -40,7 +40,7 @@ def _(original: Any, self: RevisionShard, prefix: bytes, seen: int) -> None:
 
 @_scenario_mutant(scenarios.check_late_deletion, "forgets without a floor", RevisionShard, "drop_oldest")
 def _(_: Any, self: RevisionShard, count: int) -> None:
-    """a daemon drops old acknowledgements without raising the revision that it assumes for unknown chunks"""
+    """a daemon forgets old acknowledged puts without raising the revision that it assumes for unknown chunks"""
     self._remove(0, count)
 
 
@@ -70,14 +70,14 @@ def _(original: Any, queue: Any) -> Any:
     scenarios.check_acknowledgements_expire, "sends the horizon only with garbage", garbage_collector, "send_horizon"
 )
 async def _(*_: Any) -> None:
-    """a daemon that has no garbage never drops old acknowledgements from memory"""
+    """a daemon that has no garbage never drops its records of old acknowledged puts from memory"""
 
 
 @_scenario_mutant(
     scenarios.check_paused_cluster, "sends no horizon in the pause", GarbageCollector, "step_while_paused"
 )
 async def _(*_: Any) -> None:
-    """the daemons of a paused cluster never drop old acknowledgements from memory"""
+    """the daemons of a paused cluster never drop their records of old acknowledged puts from memory"""
 
 
 @_scenario_mutant(scenarios.check_horizon_during_slow_marking, "holds the horizon while marking", MetaCalls, "commit")

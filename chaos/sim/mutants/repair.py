@@ -85,7 +85,7 @@ async def _(original: Any, self: Scanner, part: Any, cursor: Any, _earlier: Any,
 
 @_repair_mutant("forgets the cursors", SharedScans, "_load_slices", _SLICES)
 async def _(original: Any, self: SharedScans, scan: Any) -> Any:
-    """a steward that takes over a slice of the scan starts it again from the beginning"""
+    """a steward that takes over a part of the replica scan starts that part again from the beginning"""
     return [SliceScan(part.number, part.scan) for part in await original(self, scan)]
 
 
@@ -97,7 +97,7 @@ async def _(original: Any, self: Reconciler, scan: Any, disks: Any) -> None:
 
 @_repair_mutant("ends with the first slice", RepairProgressTracker, "_read_slices", _REPORTS)
 async def _(original: Any, self: RepairProgressTracker, number: int) -> Any:
-    """a replica scan counts as complete although some of its slices have not finished"""
+    """a replica scan counts as complete although some of its key ranges have not been fully scanned"""
     return (await original(self, number))[0], True
 
 

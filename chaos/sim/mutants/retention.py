@@ -1,4 +1,5 @@
-"""Mutants of the rules by which members retain their log for lagging members, and skim their log at startup."""
+"""Mutants (planted bugs) of the rules by which members retain their log for lagging members, and avoid reading all of
+their log at startup."""
 
 from functools import partial
 from typing import Any

@@ -20,14 +20,14 @@ _FITS = "rewrites: a command must match the draft"
 
 @_rewrite_mutant("keeps the draft of a deleted version", versions, "remove_from_rewrite_queue", _OWNER)
 def _(original: Any, *arguments: Any) -> tuple[()]:
-    """the rewrite draft of a deleted or replaced version is never released"""
+    """the chunks of an unfinished rewrite are never released after its version is deleted or replaced"""
     original(*arguments)
     return ()
 
 
 @_rewrite_mutant("keeps a replaced draft", rewrites, "release_draft", _OWNER)
 def _(*_: Any) -> tuple[()]:
-    """a rewrite draft that another attempt replaces is never released"""
+    """the chunks of an unfinished rewrite are never released when another attempt replaces it"""
     return ()
 
 
@@ -39,7 +39,7 @@ def _(*_: Any) -> tuple[()]:
 
 @_rewrite_mutant("swaps any draft", rewrites, "_check_movable_by_reference", _FITS)
 def _(original: Any, subject: Any, command: Any) -> Any:
-    """a rewrite swaps in a draft from another attempt, which may use a different encryption key"""
+    """a rewrite installs the new body from another attempt, which may use a different encryption key"""
     draft = subject.queued.draft
     return original(subject, command if draft is None else replace(command, attempt=draft.attempt))
 

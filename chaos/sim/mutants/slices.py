@@ -1,5 +1,5 @@
-"""Mutants of the rules by which stewards divide the keys into slices (see `chaos.sim.mutants`). The slice simulator
-must find them."""
+"""Mutants (planted bugs) of the rules by which stewards divide the key space into slices to share their work. The slice
+simulator must find them."""
 
 from dataclasses import replace
 from functools import partial
@@ -27,31 +27,31 @@ _LEVEL = "slices: from feature level 4 on, holding the lease does not grant any 
 
 @_slice_mutant("gives out held slices", slices, "_unassigned_slices", _ALONE)
 def _(original: Any, held: Any) -> Any:
-    """the slices that the first steward holds are treated as free, and given to another steward"""
+    """the slices of the key space that the first steward holds are treated as free, and given to another steward"""
     return original(held[1:] or held)
 
 
 @_slice_mutant("ends a share early", slices, "is_unexpired", _ALONE)
 def _(original: Any, counters: Any, renewed_ms: int) -> Any:
-    """a working steward loses its share of the slices when it is late for a single renewal"""
+    """a working steward loses its part of the key space when it is late for a single renewal"""
     return original(counters, renewed_ms - 6000)
 
 
 @_slice_mutant("changes a share during the work", steward_lease, "RenewShare", _ALONE)
 def _(original: Any, holder: str, lease_epoch: int, epoch: int, _is_working: bool) -> Any:
-    """a steward's share of the slices changes before the steward has stopped working on it"""
+    """a steward's part of the key space changes before the steward has stopped working on it"""
     return original(holder, lease_epoch, epoch, is_working=False)
 
 
 @_slice_mutant("hands over with requests in flight", StewardLease, "_work_on_share", _ALONE)
 def _(original: Any, holder: Any, run: Any, workers: Any) -> Any:
-    """a steward gives up slices without waiting for the responses to its pending requests"""
+    """a steward hands over part of its key space without waiting for the responses to its pending requests"""
     return original(holder, run, [replace(worker, finish=trio.lowlevel.checkpoint) for worker in workers])
 
 
 @_slice_mutant("lists the keys of all slices", Share, "has_key", _ALONE)
 def _(*_: Any) -> bool:
-    """a steward also gets the keys in the slices of other stewards"""
+    """a steward's listing of pending work also includes the keys that are assigned to other stewards"""
     return True
 
 
@@ -63,43 +63,43 @@ def _(*_: Any) -> bool:
 
 @_slice_mutant("renews a share by its name", slices, "_is_senders_share", _EPOCH)
 def _(_original: Any, one: Any, command: Any) -> Any:
-    """a late renewal, or a new process with the same name, can change a steward's share of the slices"""
+    """a late renewal, or a new process with the same name, can change a steward's part of the key space"""
     return one.holder == command.holder
 
 
 @_slice_mutant("accepts a former share", slices, "_epoch_has_slices", _EPOCH)
 def _(_original: Any, _counters: Any, epoch: int) -> bool:
-    """a steward's commands are applied although its share of the slices has expired"""
+    """a steward's commands are applied although its claim to a part of the key space has expired"""
     return epoch > LEASE_EPOCH_MAX
 
 
 @_slice_mutant("keeps the share of a dead steward", slices, "is_unexpired", _FAIR)
 def _(*_: Any) -> bool:
-    """the slices of a dead steward never expire"""
+    """the part of the key space that a dead steward held is never freed"""
     return True
 
 
 @_slice_mutant("gives no slices up", slices, "_fair_slices", _FAIR)
 def _(original: Any, held: Any, own: Any) -> Any:
-    """a steward keeps all its slices when another steward appears"""
+    """a steward keeps its entire part of the key space when another steward appears"""
     return original(held, own) | own.share.slices
 
 
 @_slice_mutant("accepts the lease for slices", slices, "_epoch_has_slices", _LEVEL)
 def _(original: Any, counters: Any, epoch: int) -> Any:
-    """the commands of a steward from an earlier release, which has no slices, are applied"""
+    """the commands of a steward from an earlier release, which holds no part of the key space, are applied"""
     return original(counters, epoch) or epoch == lease.read_lease(counters).epoch
 
 
 @_slice_mutant("lists work for an earlier release", backlogs, "share_for_query", _LEVEL)
 def _(original: Any, rows: Any, epoch: int | None) -> Any:
-    """a steward from an earlier release gets the keys of all slices"""
+    """a steward from an earlier release gets pending work from the entire key space"""
     return original(rows, epoch or 0)
 
 
 @_slice_mutant("leaves the lease to an earlier release", lease, "_has_unexpired_shares", _LEVEL)
 def _(*_: Any) -> bool:
-    """a steward from an earlier release, which has no share of the slices, keeps the lease"""
+    """a steward from an earlier release, which holds no part of the key space, keeps the lease"""
     return False
 
 

@@ -161,7 +161,7 @@ def _(original: Any, self: MirrorWriter, commit: int) -> None:
 @_whole_product_mutant("founds a second cluster", newcomer, "reason_to_wait", "autojoin", "three-hosts emptied")
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
     """a host that comes back empty founds a new cluster because no other host responds"""
-    # The first start of the cluster is not affected.
+    # In the first five seconds, the original logic runs, so that the cluster forms normally.
     return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None
 
 
@@ -187,7 +187,7 @@ def _(*_: Any) -> bool:
     "three-hosts slow-links",
 )
 def _(original: Any, self: UnappliedKeys, index: int) -> Any:
-    """the leader's notice omits the keys of one entry, so a direct read at a follower misses an acknowledged write"""
+    """the leader does not publish the keys of one entry, so a direct read at a follower misses a write"""
     return original(self, index + 1)
 
 

@@ -114,7 +114,7 @@ class Model:
         self._entries = 0
         self._new: list[bytes] = []
         self._until_ms = 0
-        self._results_ms = 0  # clock for expiring results: the slower of state time and measured time
+        self._results_ms = 0  # clock for expiring results: the slower of the state machine's time and measured time
 
     def copy(self) -> Self:
         """Return an independent copy of the model.
@@ -390,7 +390,7 @@ class Model:
         return self._next_revision()
 
     def dereference(self, command: ReleaseChunkReferences) -> Result:
-        """Drop the chunk references that are in the trash, oldest first."""
+        """Drop the chunk references of deleted and overwritten objects, which are queued in the trash, oldest first."""
         if not self.trash:
             return ReferencesReleased(0, more=False)
         revision = self._next_revision()
@@ -402,7 +402,8 @@ class Model:
         return ReferencesReleased(len(down), more=bool(self.trash))
 
     def mark_garbage(self, command: MarkGarbage) -> Result:
-        """Mark chunks as garbage if they have had no reference since before the command's horizon."""
+        """Mark chunks as garbage if they have had no reference since before the command's cutoff revision (its
+        horizon)."""
         if command.horizon > self.revision:
             return refusal_with_code("HorizonTooNew")
         zero = [(chunk.zero_since, name) for name, chunk in self.chunks.items() if chunk.zero_since is not None]

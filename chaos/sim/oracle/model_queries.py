@@ -20,7 +20,8 @@ from metaraft.rows.schema import LEVEL
 def matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
     """Return whether the model gives this answer to the query.
 
-    The `ended` field of a snapshot's version is ignored, because the model does not track it.
+    The `ended` field of a snapshot's version, which records when the version was overwritten or deleted, is ignored
+    because the model does not track it.
     """
     if isinstance(answer, ObjectFound) and answer.version.ended:
         answer = replace(answer, version=replace(answer.version, ended=0))

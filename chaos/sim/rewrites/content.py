@@ -28,8 +28,8 @@ type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
 
 
 class SimulatedContent:
-    """A simulated `api.steward.rewrites.content.RewriteContent` for one process. Object keys are stored unwrapped in
-    the metadata."""
+    """A simulated `api.steward.rewrites.content.RewriteContent` for one process. The objects' encryption keys are
+    stored unwrapped in the metadata."""
 
     def __init__(self, world: World, writer: Writer, buffers: BufferPool, ciphertexts: Ciphertexts) -> None:
         self._world = world
@@ -53,7 +53,8 @@ class SimulatedContent:
             yield pending
 
     async def new_object_key(self, _bucket: Bucket, _key: str, drafted: Encryption | None, /) -> tuple[NewKey, bool]:
-        """Return an object key, and whether it is the key of the existing draft.
+        """Return an object's encryption key, and whether it is the key that an unfinished earlier rewrite (the draft)
+        already uses.
 
         The simulated key service is sometimes unavailable, and sometimes cannot unwrap the draft's key.
         """
@@ -65,7 +66,7 @@ class SimulatedContent:
         return NewKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
 
     async def open_key(self, _bucket: Bucket, _key: str, version: Version, /) -> ObjectKey:
-        """Return the object key that is stored unwrapped in the version's metadata."""
+        """Return the object's encryption key, which the simulator stores unwrapped in the version's metadata."""
         assert version.encryption is not None
         return ObjectKey(version.encryption.key.sealed)
 
@@ -107,8 +108,8 @@ class SimulatedContent:
             yield pending
 
     async def probe(self, _bucket: Bucket, _scheme: Scheme, _chunk: ChunkRef, /) -> None:
-        """Count a probe of a chunk of a resumed draft. The probe always succeeds, because this simulator destroys no
-        files."""
+        """Simulate checking that a chunk of a resumed, unfinished rewrite still exists. The check is counted and always
+        succeeds, because this simulator destroys no files."""
         self._world.counts["chunks of resumed drafts"] += 1
         await self._world.clock.sleep(self._world.random_message_delay())
 

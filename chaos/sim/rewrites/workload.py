@@ -58,7 +58,8 @@ _RULE = {"Filter": {}, "Status": "Enabled", "Transitions": [{"Days": 0, "Storage
 _POOL = tuple(
     ChunkRef(sha256(bytes([number])).digest(), 0, size, size) for number, size in enumerate([MIB] * 20 + [KIB] * 5)
 )
-"""The chunks that objects are made of. There are so few that objects, drafts and garbage often share them."""
+"""The chunks that objects are made of. There are so few that objects, unfinished rewrites and garbage often share
+them."""
 
 type ClientOperation = Callable[[str, str], Awaitable[None]]
 """One client operation, which is called with a bucket name and a key."""

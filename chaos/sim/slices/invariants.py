@@ -30,7 +30,8 @@ from metaraft.rows.slices import LEASE_EPOCH_MAX
 
 
 class CheckedState(SimulatedMetadata):
-    """The simulated metadata, extended to check the invariants of slices. It starts at feature level 3.
+    """The simulated metadata, extended to check the invariants of how stewards divide the key space into slices. It
+    starts at feature level 3.
 
     `sent` has the keys of all requests that the stewards have sent.
     """
@@ -39,8 +40,9 @@ class CheckedState(SimulatedMetadata):
         super().__init__(world, lambda _keys, _command: None, SLICES_LEVEL - 1)
         self.sent: list[str] = []
         self.lease_holder = ""
-        self._epochs = [0] * SLICES  # for each slice, the epoch of the newest share that included it
-        self._granted: dict[int, tuple[Share, int]] = {}  # shares by epoch, each with the time of its last renewal
+        self._epochs = [0] * SLICES  # for each slice of the keys, the epoch of its newest assignment to a steward
+        # By epoch, each steward's assigned slices and the time of their last renewal.
+        self._granted: dict[int, tuple[Share, int]] = {}
         # When each pending request finishes, by key and epoch.
         self._in_flight: defaultdict[str, dict[int, float]] = defaultdict(dict)
 

@@ -30,7 +30,7 @@ REQUEST_S_MAX = 5.0
 
 
 async def run_steward(world: World, state: CheckedState, link: int, process: Process) -> None:
-    """Run a steward that replicates the keys in its share of the backlog, until cancelled."""
+    """Run a steward that replicates the backlog's keys in the slices that are assigned to it, until cancelled."""
     client = _LevelCheckingClient(world, process, state)
 
     def workers(share: Share) -> list[Worker]:

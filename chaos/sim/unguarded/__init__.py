@@ -1,1 +1,1 @@
-"""Simulates the unmodified PySyncObj library, without Trilith's guards, for comparison."""
+"""Simulates the unmodified PySyncObj Raft library, without the safety fixes that Trilith adds, for comparison."""

@@ -27,8 +27,8 @@ MODES = ((False, False), (False, True), (True, False), (True, True))
 
 
 class UnguardedTally(msgspec.Struct, frozen=True):
-    """The results of all seeds in one mode. `unsafe` counts the seeds that violated an invariant other than
-    linearizable reads and convergence."""
+    """The results of all seeds with the unmodified PySyncObj library, for one combination of crash kind and log
+    compaction. `unsafe` counts the seeds that violated an invariant other than linearizable reads and convergence."""
 
     power: bool
     compacts: bool
@@ -42,7 +42,8 @@ class UnguardedTally(msgspec.Struct, frozen=True):
 
 
 def run_seeds(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
-    """Run the seeds in one mode, and return their combined results."""
+    """Run the seeds against the unmodified PySyncObj library, and return their combined results. `power` makes crashes
+    power cuts, and `compacts` enables log compaction."""
     first: Counter[str] = Counter()
     broken: Counter[str] = Counter()
     counts: Counter[str] = Counter()

@@ -18,8 +18,8 @@ WRITEBACK_S, COMMIT_S = 30.0, 5.0
 rename."""
 
 CLOCK_READ_S = 1e-4
-"""How much the library's clock advances each time it is read. It must advance, because a leader that waits for a dump
-spins for an entire period."""
+"""How much PySyncObj's clock advances each time it is read. It must advance, because a leader that waits for a snapshot
+(dump) busy-waits until a period has elapsed."""
 
 
 class Clock:

@@ -180,7 +180,7 @@ class Cluster:
         finally:
             connection.close_nowait()
 
-    # ---- the ClientSite interface
+    # ---- the `WorkloadCluster` interface
 
     def access(self, *, operator: bool = False, api: int = 0) -> Access:
         return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_ROOT_KEY)

@@ -21,8 +21,8 @@ _FORK_CLOCK_OFFSET_S = 600.0  # the fork's clock offset, so that it seems to hav
 
 
 def run_fork(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
-    """Run a copy of all drives instead of the cluster, and then start the original again. Return the fork's contents of
-    the `weak` drives.
+    """Run a copy of all drives instead of the cluster, and then start the original again. Return the copy's resulting
+    contents of the `weak` drives, which are the drives that faults may destroy.
 
     The copy is started several times, so that its Raft term is higher than the original's.
     """

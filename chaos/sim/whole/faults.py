@@ -70,8 +70,8 @@ class Faults:
         return self.forked_copy in self._kinds
 
     def follow_advice(self, reasons: str) -> None:
-        """Do what the status or a log tells the operator to do after a fault has destroyed or replaced the data on the
-        weak drives."""
+        """Do what the status or a log tells the operator to do, after a fault has destroyed or replaced the data on
+        some drives."""
         server, drive = self._weak, self._weak_drives[0]
         is_named = "has run on its own" in reasons
         self._has_fork &= not is_named
@@ -277,7 +277,8 @@ class Faults:
             boot(server.host)
 
     def empty_host_while_idle(self) -> None:
-        """Wait until all stewards are idle with long leases, and then empty the drives of the weak host.
+        """Wait until all stewards are idle with long leases, and then empty the drives of the one host that is allowed
+        to lose data.
 
         The other stewards must take over long before the lost steward's lease expires.
         """
@@ -390,8 +391,8 @@ class Faults:
         self._replace_weak_drives("forked copy")
 
     def _replace_weak_drives(self, kind: str) -> None:
-        """Replace the contents of the weak drive or host during a power cut, at most once. The other hosts may restart
-        at the same time."""
+        """During a power cut, replace the contents of the one drive or host that is allowed to lose data, at most once.
+        The other hosts may restart at the same time."""
         if self._weak.host.is_on and not self._weak.is_damaged:
             self._weak.is_damaged, self._has_fork = True, kind == "forked copy"
             self._votes.forget_votes()
@@ -399,7 +400,8 @@ class Faults:
             self._power_cycle(kind, servers, self._weak_drives, self._copies.get(kind, {}))
 
     def damaged_page(self) -> None:
-        """Corrupt the database of the member on the weak drive, at most once, by lowering the node count of some pages.
+        """Corrupt the database of the member on the drive that is allowed to lose data, at most once, by lowering the
+        node count of some LMDB pages.
 
         Other damage to a page can crash LMDB, and with it the simulator.
         """

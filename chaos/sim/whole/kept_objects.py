@@ -26,7 +26,8 @@ GARBAGE_BYTES = 100_000
 
 _BURST_PUTS = 9
 _BURST_S = 2.0
-"""The mean pause between bursts of puts. The puts of one burst form groups in a chunk daemon (`chunkd.put_groups`)."""
+"""The mean pause between bursts of concurrent puts. A chunk daemon syncs the puts of one burst in groups
+(`chunkd.put_groups`)."""
 
 _INLINE_BYTES = 4096
 
