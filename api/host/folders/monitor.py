@@ -347,8 +347,8 @@ class FolderMonitor:
         self._supervisor.changed.set()
 
     def _nodes_to_check(self) -> list[Child]:
-        """Return the nodes on working drives that keep failing to start, or that have not been checked since their
-        process started."""
+        """Return the nodes on working drives that have exited and are not restarted, or that have not been checked
+        since their process started."""
         return [
             child
             for child in self._supervisor.children
