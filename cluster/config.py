@@ -245,7 +245,8 @@ class MirrorConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class TakeoverConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The state of a takeover, for a cluster that was created on MinIO's folders (`cluster.local.takeover`).
+    """The state of a takeover, in which Trilith was started on MinIO's folders and imports their data
+    (`cluster.local.takeover`).
 
     `fingerprint` identifies MinIO's data, and `stamps` identify MinIO's last activity. `finished` is the time at which
     the copy was complete. `losses` counts the items that the operator agreed to leave out, and `notes` counts the other
@@ -275,7 +276,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     were created before this setting existed. The current level is stored in the log.
     """
     founders: tuple[str, ...] = ()
-    """The incarnation ids of the members that the cluster was created with, in slot order.
+    """The unique ids (incarnations) of the members that the cluster was created with, ordered by position in the quorum
+    (slot).
 
     A member that replays the log from the first entry starts with this membership. The setting is required once the
     `member` sections differ from the original members.
@@ -313,8 +315,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def unresolved_path(self, text: str) -> Path:
         """Return the absolute form of a path from `cluster.toml` without resolving symbolic links, so no drive is read.
 
-        A work folder contains only settings, keys and sockets, so other paths lead through its link to the cluster
-        folder.
+        A work folder (a temporary folder from which the host runs) contains only settings, keys and sockets, so other
+        paths lead through its link to the persistent cluster folder.
         """
         own = Path(self.base, text)
         if not is_work_folder(self.base) or text.partition("/")[0] in (*TOP_LEVEL_FILES, "tls", RUN_NAME, self.run):
@@ -336,17 +338,18 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     @property
     def home(self) -> str:
-        """The persistent cluster folder, for messages and large files. Differs from `base` if that is a work folder."""
+        """The persistent cluster folder, for messages and large files. Differs from `base` if the host runs from a
+        temporary work folder."""
         return persistent_folder_of(self.base)
 
     @property
     def is_taking_over(self) -> bool:
-        """Whether a takeover from MinIO has started but has not copied all data yet."""
+        """Whether the import of MinIO's data from the server's folders (a takeover) has started but is not complete."""
         return bool(self.takeover and not self.takeover.finished)
 
     def display_path(self, text: str) -> Path:
-        """Return a path from `cluster.toml` as messages show it: under the cluster folder, never under a work
-        folder."""
+        """Return a path from `cluster.toml` as messages show it: under the persistent cluster folder, even if the host
+        runs from a temporary work folder."""
         return Path(self.home, text)
 
     def log_file(self, name: str) -> Path:
@@ -355,7 +358,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     @property
     def first_incarnations(self) -> dict[int, str]:
-        """The incarnation ids of the members that the cluster was created with, by slot."""
+        """The unique ids (incarnations) of the members that the cluster was created with, by position in the quorum
+        (slot)."""
         return dict(enumerate(self.founders, 1)) or {member.slot: member.incarnation for member in self.member}
 
     @property
@@ -426,7 +430,8 @@ def parse_address(text: str, base: str = "") -> Address:
     scheme, _, rest = text.partition(":")
     if scheme == "unix" and rest:
         path = str(Path(base, rest)) if base else rest
-        # If the cluster's folder has a long path, the sockets in `run` go to a work folder.
+        # Only the relative path of a socket in `run` counts: if the cluster folder's path is too long, these sockets
+        # move to a temporary work folder with a short path.
         size = len((rest if rest.startswith(f"{RUN_NAME}/") else path).encode())
         if size > UNIX_PATH_BYTES_MAX:
             raise Refused(
@@ -688,7 +693,7 @@ def dump_values(values: dict[str, Any]) -> str:
     for name, value in values.items():
         if sections := sections_of(value):
             tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
-        # Earlier releases refuse these keys.
+        # Omit these keys while they are empty or off, because earlier releases refuse them.
         elif value not in ((), []) and (value or name not in ("coded", "compress")):
             lines.append(f"{name} = {toml_value(value)}")
     return "\n".join([*lines, "", *tables])

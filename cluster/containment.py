@@ -18,7 +18,7 @@ def contain_error(
     """Handle an error that `except BaseException` caught while serving one connection or call.
 
     Logs the error as `event`, unless it is one of the `expected` client errors. Re-raises everything that concerns more
-    than this connection: cancellations, interrupts, EndsProcess and ProgramReplaced.
+    than this connection: cancellations, interrupts, FatalProcessError and VersionReplaced.
     """
     group = error if isinstance(error, BaseExceptionGroup) else BaseExceptionGroup("", [error])
     own, rest = group.split(_is_connection_error)

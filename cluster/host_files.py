@@ -1,7 +1,8 @@
-"""The table of the small files in a host's cluster folder: configuration, keys and state records.
+"""The list of the small files in a host's cluster folder: configuration, keys and state records.
 
-A server copies each of these files to all its folders (`api.host.folders`), and a work folder contains all of them. A
-new file needs one row in `HOST_FILES`. Files in `tls` without a row are copied too, and count as required.
+`trilith server` copies each of these files to all its folders (`api.host.folders`), and the temporary work folder from
+which a host may run contains all of them. A new file needs one row in `HOST_FILES`. Files in `tls` without a row are
+copied too, and count as required.
 """
 
 import os
@@ -25,7 +26,8 @@ FIRST_LAYOUT_FILE = "layout.first"
 """The file that records whether `trilith server` created the cluster (`cluster.local.first_layout`)."""
 
 LAYOUT_FILE = "layout.json"
-"""The file that records the size of a server and any resize in progress (`cluster.local.server_layout`)."""
+"""The file that records a server's number of drives, and any addition or removal of a drive in progress
+(`cluster.local.server_layout`)."""
 
 ROOT_KEY, CLUSTER_KEY, CERTIFICATE = "root key", "cluster key", "certificate"
 CA_KEY, MINIO_CONFIG = "key of the CA", "settings of mc admin config"
@@ -42,7 +44,8 @@ class HostFile(NamedTuple):
     is_set_aside: bool = False
     """Whether a recovery moves the file aside, because the recovered cluster must not use it."""
     shared_as: str = ""
-    """The name of the item through which the file is synchronized between hosts (`api.steward.host_sync.items`).
+    """The name of the shared item (a group of files that hosts synchronize together) that contains this file
+    (`api.steward.host_sync.items`).
 
     The files of one item are written in the order of `HOST_FILES`.
     """
@@ -71,7 +74,8 @@ HOST_FILES = (
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile("settings.applied.toml"),
-    HostFile("cluster.toml", is_needed=True, is_set_aside=True),  # moved last: it marks the folder as a cluster
+    # A recovery moves this file aside last, because it marks the folder as a cluster.
+    HostFile("cluster.toml", is_needed=True, is_set_aside=True),
 )
 
 TOP_LEVEL_FILES = tuple(one.name for one in HOST_FILES if "/" not in one.name)

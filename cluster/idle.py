@@ -33,23 +33,27 @@ TICK_S = 2
 IDLE_AFTER_S = 3.5
 """The time without activity after which a process is idle.
 
-It is longer than a tick, so that other processes notice the activity of a member.
+It is longer than an idle process's wake-up interval (`TICK_S`), so that other processes notice the activity of a
+member.
 """
 
 IDLE_CHECK_INTERVAL_S = 30
 """How often an idle process checks for scheduled work that has become due."""
 
 SLEEP_AFTER_S = 65.0
-"""The time without drive use after which a process sleeps.
+"""The time without drive use after which a process stops accessing the data drives ("sleeps"), so that they can spin
+down.
 
 It is over a minute, so that every task with a one-minute period runs once while the drives still spin.
 """
 
 AWAKE_AFTER_MIDNIGHT_S = 600.0
-"""How long processes stay awake after midnight UTC. It covers several runs of the rarest task, the orphan sweep."""
+"""How long processes keep using the data drives after midnight UTC. It covers several runs of the rarest task, the
+search for orphaned chunks."""
 
 DRIFT_SHARE_MAX = 0.2
-"""The largest fraction by which a sleep is lengthened or shortened. Polls then align within three rounds."""
+"""The largest fraction by which a sleep is lengthened or shortened to align it with the wall clock. Periodic polls then
+align within three sleeps."""
 
 
 @dataclass(slots=True)
@@ -81,7 +85,7 @@ def may_sleep(used_at: float) -> bool:
 
 
 async def wait_awake() -> None:
-    """Wait until this process is awake."""
+    """Wait until this process may use the data drives again, that is, until `is_asleep` is False."""
     while _process.is_asleep:
         await _process.dozing.park()
 
@@ -109,14 +113,16 @@ def record_drive_use() -> None:
 
 
 def tick_number() -> int:
-    """Return the number of the latest tick, which is the same in all processes whose clocks agree."""
+    """Return the number of the current `TICK_S` interval of the wall clock, which is the same in all processes whose
+    clocks agree."""
     return int(time.time() / TICK_S + 0.1)
 
 
 async def sleep_until_poll(seconds: float, *, ticks: int = 1) -> None:
     """Sleep between the polls of a task that must keep running while the process is idle.
 
-    In an idle process, a short sleep lasts until the next tick whose number is a multiple of `ticks`.
+    An idle process wakes up at numbered ticks, every `TICK_S` seconds. There, a short sleep lasts until the next tick
+    whose number is a multiple of `ticks`.
     """
     if _process.is_idle and seconds <= TICK_S:
         for _ in range(ticks - tick_number() % ticks):

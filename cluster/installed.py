@@ -78,7 +78,8 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
     """
     if restart is None:
         sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _ImportGuard)]
-    elif inherited := _installed_guards():  # after a fork, scanning all modules would copy shared memory pages
+    # Reuse the guard inherited through fork, because scanning all modules would copy shared memory pages.
+    elif inherited := _installed_guards():
         inherited[0].restart = restart
     else:
         sys.meta_path.insert(0, _ImportGuard(restart))
@@ -88,7 +89,7 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
 def restarting_if_replaced() -> Iterator[None]:
     """Restart this process, after stopping its children, if an import would mix two installed versions.
 
-    Such an import raises ProgramReplaced, so that the children shut down cleanly. `reexec_process` then restarts the
+    Such an import raises VersionReplaced, so that the children shut down cleanly. `reexec_process` then restarts the
     process. The pid file stays valid, so `trilith down` can find the process throughout.
     """
 

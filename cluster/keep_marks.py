@@ -1,7 +1,8 @@
-"""Marker files with which a member stops the chunk daemons of its host from erasing anything, even their trash.
+"""Marker files with which a metadata member stops the chunk daemons of its host from erasing anything, even their
+trash.
 
-A member creates the empty file `mirrors/CLUSTER.SLOT.keep` on each disk while it knows of a newer state of the
-metadata. All functions block.
+A member creates the empty file `mirrors/CLUSTER.SLOT.keep` on each disk while it knows that metadata newer than its own
+exists. All functions block.
 """
 
 from collections.abc import Iterable
@@ -24,7 +25,8 @@ def set_keep_mark(disk: Path, cluster_id: str, slot: int) -> None:
 
 
 def clear_keep_marks(disk: Path, cluster_id: str, except_slots: Iterable[int] = ()) -> None:
-    """Remove the keep markers of all clusters from a disk, except those of this cluster's slots in `except_slots`.
+    """Remove the marker files that block erasing from a disk, for all clusters. Keep only the markers of this cluster's
+    members whose slot numbers are in `except_slots`.
 
     Raises OSError if a marker cannot be removed.
     """

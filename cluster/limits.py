@@ -139,7 +139,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # a disk with less free space than this refuses new chunks
     verified_after_read_max: int | None = None  # replicas verified per day after a read; each costs 200 bytes of memory
-    repair_bytes_per_s: int | None = None  # cluster-wide rate limit of repair, which also applies to rewrites
+    # cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
+    repair_bytes_per_s: int | None = None
 
     # Limits of uploads
     part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
@@ -179,11 +180,14 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     slow_replica_s: float = 2.0  # a read tries the next replica if no complete piece arrives in this time
     connect_s: float = 2.0
     reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
-    renew_s: float = 600.0  # interval in which a writer renews its uncommitted chunks
+    # Interval in which a writer renews the garbage-collection protection of its uncommitted chunks.
+    renew_s: float = 600.0
     trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
-    compacted_pack_s: float = 86400.0  # how long a compacted pack is kept; a running copy of its disk may need it
+    # How long a pack file is kept after compaction; a copy of the disk that is in progress may need it.
+    compacted_pack_s: float = 86400.0
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times within it
+    # Replaces horizon_s while a disk is nearly full; writers renew their uncommitted chunks 4 times within it.
+    horizon_full_s: float = 180.0
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
     lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days
     feed_retention_s: float = 604800.0  # changes are kept for 7 days, and longer if a target has not received them
@@ -198,7 +202,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     absent_after_s: float = 900.0  # a daemon's replicas are recreated elsewhere after it is down for 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days
     verify_after_read_age_s: float = 600.0  # reading an object younger than this does not verify all its replicas
-    space_age_s: float = 1.0  # how long an API process may cache the revision and the disk list
+    space_age_s: float = 1.0  # how long an API process may cache the metadata revision and the disk list
 
 
 RENAMED_SETTINGS = {

@@ -1,4 +1,5 @@
-"""Flags this host's disks after reports of missing replicas may have been lost (`chunkd.under_replicated_flag`)."""
+"""Flags this host's disks as possibly having under-replicated chunks, after a process may have exited without reporting
+missing replicas (`chunkd.under_replicated_flag`)."""
 
 from contextlib import suppress
 from functools import partial

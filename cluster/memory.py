@@ -94,7 +94,8 @@ class MemoryBudget:
             announced = [one for one in os.environ.get(ROLES_VARIABLE, "").split() if one in _ROLES]
             self.roles = announced if role in announced else [role]
             left = max(0, self.limit - idle_bytes(self.roles) - _COMMAND_BYTES)
-            # The margin is for `autojoin`, for TLS between hosts, and for restarted processes, which share no modules.
+            # Keep a memory margin for `autojoin`, for TLS between hosts, and for restarted processes, which share no
+            # modules with the supervisor.
             self.host_bytes = left - min(96 * MIB, max(0, left - 128 * MIB) // 2)
             self.own_bytes = self.host_bytes * _total_weight([role]) // _total_weight(self.roles)
 

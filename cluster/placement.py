@@ -39,7 +39,7 @@ class Disk(Protocol):
     @property
     def seat(self) -> bytes:
         """The id that placement hashes instead of `disk_id`, or empty. A replacement disk inherits the old disk's id
-        here."""
+        here, so that it gets the same chunks."""
 
     @property
     def zone(self) -> str:

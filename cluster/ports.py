@@ -224,7 +224,8 @@ def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) ->
 def _reserve_port(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
     host, port = parse_listen(listen)
     try:
-        if port and not is_own and (error := _bind_error(host, port)):  # SO_REUSEPORT would hide a conflict
+        # Test without SO_REUSEPORT first, because that option would hide another listener on the port.
+        if port and not is_own and (error := _bind_error(host, port)):
             raise error
         held, address = make_listen_socket(host, port)
         stack.enter_context(held)

@@ -41,13 +41,14 @@ INNER_NAME = ".trilith"
 """The name of a cluster's folder inside a folder of MinIO (`cluster.local.takeover`)."""
 
 FINDINGS_FILE = "folders.json"
-"""The file in `run` with the supervisor's findings about the folders, as a list of `FolderFinding`."""
+"""The file in `run` that lists the problems that the supervisor has found with the server's folders, as `FolderFinding`
+values."""
 
 DRIVES_FILE = "drives.json"
 """The file in a work folder that lists the server's folders, as a list of `ServerFolder`."""
 
 UNSTORED_FILE = "unstored"
-"""A file in a work folder's `run` that exists while no drive accepts changes. It contains the cause."""
+"""A file in `run` that exists while no drive accepts changes to the host's settings and keys. It contains the cause."""
 _PREFIX = "trilith-run-"
 
 
@@ -70,7 +71,8 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def subject(self) -> str:
-        """The name that identifies the finding: its first node, because other hosts know a drive only by its disk."""
+        """The name that identifies this problem in the status: its first node, because other hosts know a drive only by
+        its disk."""
         return min(self.nodes, default="layout")
 
     @property
@@ -99,7 +101,8 @@ def work_folder_roots(uid: int) -> list[Path]:
 
     systemd may give a service a private /tmp that commands cannot see, and it empties a user's /dev/shm at logout.
     """
-    # `is_private` verifies the folder.
+    # These folders are shared by all users, which is safe because `is_private` verifies the subfolder before it is
+    # used.
     shared = ("/dev/shm", "/tmp") if "INVOCATION_ID" in os.environ else ("/tmp", "/dev/shm")  # noqa: S108
     return [Path(one, f"{_PREFIX}{uid}") for one in ("/run", *shared)]
 
@@ -127,7 +130,8 @@ def is_work_folder(folder: str | Path) -> bool:
 
 
 def active_folder(folder: Path) -> Path:
-    """Return the work folder of the host that is running on this folder, or the folder itself if there is none."""
+    """Return the work folder (a temporary copy of the settings and keys) of the host that is running on this cluster
+    folder, or the folder itself if there is none."""
     try:
         key, owner = folder_identity(folder), folder.stat().st_uid
     except OSError:
@@ -179,7 +183,8 @@ def host_file_names(folder: Path) -> list[str]:
 
 
 def read_findings(run: Path) -> list[FolderFinding]:
-    """Read the supervisor's findings from a host's `run` folder. Returns an empty list if it has written none."""
+    """Read the folder problems that the supervisor has recorded in a host's `run` folder. Returns an empty list if it
+    has written none."""
     with suppress(OSError, *UNDECODABLE):
         return msgspec.json.decode((run / FINDINGS_FILE).read_bytes(), type=list[FolderFinding])
     return []

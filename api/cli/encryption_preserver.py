@@ -61,7 +61,8 @@ class EncryptionPreserver:
             return None
         own, default = BucketEncryption("kms", stored.get("key", "")), self._bucket_default
         is_elsewhere = source.bucket != self._bucket
-        # The bucket's default is unknown, and requesting the default key could override a named key.
+        # The bucket's default encryption is unknown, and explicitly requesting the cluster's default encryption key
+        # could override a KMS key that the bucket specifies.
         if default is None and own.protection_level == 1:
             if is_elsewhere:
                 self._warn_once(

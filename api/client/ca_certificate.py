@@ -15,7 +15,8 @@ _CA_BYTES_MAX = 64 * 1024
 
 @dataclass(frozen=True)
 class OfferedCa:
-    """A CA certificate (PEM) that a server offered. It is authentic if the server's key `pin` matches the cluster's."""
+    """A CA certificate (PEM) that a server offered, with its `pin` (a hash of the public key). The certificate is
+    authentic if `pin` equals the pin that a host of the cluster prints."""
 
     certificate: bytes
     pin: str

@@ -60,7 +60,8 @@ def has_same_content(client: Client, bucket: str, entry: ObjectEntry, file: Path
     if any(name != (entry.storage_class or "STANDARD") for name in client.storage_class.values()):
         return False
     crc: str | None = None
-    if entry.sha256 is None or client.encryption:  # listings omit the CRC, encrypted checksums and encryption
+    # Fetch the object's metadata, because listings omit its CRC, its encryption, and checksums that are encrypted.
+    if entry.sha256 is None or client.encryption:
         try:
             metadata = objects.stat(client, Name(bucket, entry.key))
         except Refused as error:

@@ -44,7 +44,7 @@ from cluster.work_folder import active_folder, host_file_names, is_work_folder, 
 DEFAULT_DIRECTORY = "./data"
 
 _KEY = re.compile(r"[!-9;-~]+")  # printable ASCII except space and the colon, which separates key and secret
-# Lenient, because root's secret may be any MinIO password.
+# This pattern is lenient, because root's secret key may be any MinIO password.
 _SECRET = re.compile(r"(?! )[^\x00-\x1f\x7f\ud800-\udfff]+(?<! )")
 _KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
@@ -105,13 +105,13 @@ def existing_cluster_directory(option: str | None) -> Path:
     """Return the folder of an existing local cluster, for a command that needs one.
 
     If no folder is specified, this is the only cluster that the user has started or that a service runs, or the only
-    running one among them. If the cluster runs from a work folder, that folder is returned, and the command exits only
-    once its changes are saved to the drives.
+    running one among them. If `trilith server` runs the cluster from a temporary work folder, that folder is returned,
+    and the command exits only once its changes are saved to the drives.
 
     Raises Refused with WhichCluster if there are several clusters, NeedsShell if a profile is in use, or WrongOwner.
     """
     context = click.get_current_context(silent=True)
-    # Cached, because the command may switch to another user.
+    # Cache the chosen folder, because the command may switch to another Unix user, for whom the choice could differ.
     chosen = context.meta.setdefault("folders", {}) if context else {}
     chosen[option] = chosen.get(option) or _choose_directory(option)
     folder = active_folder(chosen[option])
@@ -148,7 +148,8 @@ def _wait_for_changes_stored(folder: Path, before: object) -> None:
     ):
         from cluster.local.supervisor import wait_until_stored  # imported lazily: slow to import, and seldom needed
 
-        if folder.stat().st_uid == os.geteuid():  # for another user's folder, the changes are not this command's
+        # Do not wait if another Unix user owns the folder: this command cannot have made the changes.
+        if folder.stat().st_uid == os.geteuid():
             wait_until_stored(folder)
 
 
@@ -246,7 +247,7 @@ def find_access(directory: str | None, endpoint: str | None, *, operator: bool =
 def find_remote_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
     if (context := click.get_current_context(silent=True)) and isinstance(context.obj, Access):
-        return context.obj  # set from an `mc` alias
+        return context.obj  # the endpoint and keys of an `mc` alias, set by the `mc` emulation
     options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.name_from_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")
@@ -411,7 +412,7 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     access_key, secret_key = values.values()
     token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
-        token = ""  # the token was left over from other credentials
+        token = ""  # the session token in the environment belongs to other credentials, so ignore it
     access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
     return validate_keys(access, " or ".join(_KEY_VARIABLES))
 

@@ -53,7 +53,8 @@ def connect_any(
     for wait_s in (CONNECT_S, share_s) if len(servers) > 1 and share_s > CONNECT_S else (share_s,):
         for server in servers:
             if server in errors and not isinstance(errors[server], TimeoutError):
-                continue  # the second round retries only timeouts, in case the link is slow
+                # The second attempt at all servers retries only those that timed out, in case the network is slow.
+                continue
             try:
                 connected = connect(server, wait_s)
             except OSError as error:

@@ -42,7 +42,7 @@ PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
 _TIMEOUT_S = 90.0  # idle timeout of a connection; the server's own timeouts are shorter
 _BACKOFF = Backoff(0.25, 10.0)
-_ADAPTATIONS_MAX = 3  # re-signing attempts; hosts behind one URL may differ in clock and release
+_ADAPTATIONS_MAX = 3  # how often a refused request is re-signed; hosts behind one URL may differ in clock and release
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -236,7 +236,9 @@ class Client:
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
-                if not http_status_of(error):  # after a response, `_send_once` has already decided whether to close
+                # Close only if there was no response; after a response, `_send_once` has already decided whether to
+                # close the connection.
+                if not http_status_of(error):
                     self.close()
                 if unknown is not None:  # the earlier attempt may have succeeded, and even caused this refusal
                     raise OutcomeUnknown(
@@ -318,7 +320,8 @@ class Client:
             set_send_timeout(connection.sock, waits_indefinitely=waits_indefinitely)
             line, has_body = target, body is not None and size != 0
             sent, key = (headers, None) if presigned else self._authenticate(method, target, headers, has_body=has_body)
-            # Only plain HTTP is rewritten; HTTPS goes through a CONNECT tunnel.
+            # Through a proxy, only plain HTTP needs an absolute URL as the request target; HTTPS goes through a CONNECT
+            # tunnel.
             if self._proxy is not None and urlsplit(self.endpoint).scheme == "http":
                 line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
             connection.putrequest(method, line, skip_host=True, skip_accept_encoding=True)
@@ -347,13 +350,15 @@ class Client:
             received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
             message = f"the connection was lost before the response: {lost or error!r}{self._scheme_advice()}"
-            if method in ("GET", "HEAD") or not is_body_complete:  # an incomplete body is never stored
+            # The request had no effect: reads change nothing, and an incomplete body is never stored.
+            if method in ("GET", "HEAD") or not is_body_complete:
                 raise Unavailable("ConnectionLost", message) from error
             raise OutcomeUnknown("ConnectionLost", message) from error
         response = Response(received, key)
         if response.status >= 300:
             refusal = self.error_from_response(method, target, response)
-            if body is not None or not received.isclosed():  # either side may have unread bytes
+            # The connection cannot be reused, because either side may have unread bytes.
+            if body is not None or not received.isclosed():
                 self.close()
             if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt(self.endpoint, response.headers):
                 raise _SignerAdapted(refusal)
@@ -504,7 +509,8 @@ def _host_header(endpoint: str) -> str:
 
 
 class _SignerAdapted(Exception):
-    """The server refused a signature, and the signer has adjusted, so a retry may work. The argument is the refusal."""
+    """Signals that the server refused a signature and the request signer has adapted to the server's clock or release,
+    so a retry may work. The exception's argument is the server's error."""
 
 
 class _ConnectionLost(Exception):

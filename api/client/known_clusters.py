@@ -15,7 +15,8 @@ from cluster.config import FILE_NAME
 
 
 def remember_cluster(folder: Path, same: Collection[Path] = ()) -> None:
-    """Remember a cluster folder, and forget the folders that are gone or that belong to the `same` cluster.
+    """Remember a cluster folder. Forget the remembered folders that are gone, and those in `same`, which are other
+    folders of the same cluster.
 
     Does nothing for an account without a home folder, such as a service account.
     """

@@ -49,7 +49,7 @@ def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, hea
 def content_type(name: str) -> str:
     """Guess the content type from a file's name."""
     kind, encoding = _content_type_guesser()(name)
-    # A .tar.gz file must not get the type of tar.
+    # A compressed file such as .tar.gz must not get the content type of its uncompressed form.
     return kind if kind is not None and encoding is None else "application/octet-stream"
 
 
@@ -187,7 +187,7 @@ class _DownloadChecksum:
         """Return whether the bytes match the declared checksum. True if none was declared."""
         if self._crc:
             return self._crc == f"{self._value:016x}"
-        # Format of RFC 9530.
+        # The declared SHA-256 has the digest format of RFC 9530.
         return not self._sha256 or self._sha256 == f"sha-256=:{b64encode(self._hasher.digest()).decode()}:"
 
 

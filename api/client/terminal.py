@@ -45,7 +45,7 @@ def progress_meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Pr
     sizes = (DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
     figures = sizes if in_bytes else (TextColumn("{task.completed:,.0f}"),)
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), *figures)
-    # Redirection is off, because rich would otherwise send standard output to the terminal of standard error.
+    # Turn off rich's redirection of standard output, which would send that output to the terminal of standard error.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
     ) as progress:
@@ -97,7 +97,8 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.UNAVAILABLE
         case Corrupt():
             return CommandExit.CORRUPT
-        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):  # status 403, but not a permission problem
+        # These errors have HTTP status 403, but are not permission problems.
+        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):
             return CommandExit.REFUSED
         case _ if status in ("401", "403") or error.code == "NoKeys":
             return CommandExit.UNAUTHORISED
@@ -122,7 +123,7 @@ def exit_on_error(*, as_json: bool = False) -> Iterator[None]:
             context = click.get_current_context(silent=True)
             print_error(error, as_json=as_json or (context is not None and context.meta.get("as_json", False)))
             sys.exit(exit_code(error))
-    except BrokenPipeError:  # the reader has exited; redirect so that the final flush cannot fail
+    except BrokenPipeError:  # the reader has exited; redirect standard output so that the final flush cannot fail
         with open(os.devnull, "wb") as nowhere:
             os.dup2(nowhere.fileno(), 1)
         sys.exit(CommandExit.BROKEN_PIPE)

@@ -53,7 +53,8 @@ def find_local_servers(config: Config) -> tuple[str, list[Server]]:
         return (isinstance(node, ChunkdConfig) and has_run(node)) or os.path.exists(config.path(node.directory))
 
     def locality_score(host: str) -> tuple[bool, bool, bool]:
-        have_run = [*filter(has_run, hosts[host])]  # a member may have moved away since it ran here, but a disk cannot
+        # A disk is the best evidence: a member may have moved away since it ran here, but a disk cannot.
+        have_run = [*filter(has_run, hosts[host])]
         return any(isinstance(node, ChunkdConfig) for node in have_run), bool(have_run), is_this_host(host)
 
     hosts = {host: nodes for host, nodes in hosts.items() if any(map(is_stored_here, nodes))}

@@ -39,7 +39,8 @@ def default_api_count() -> int:
 def record_automatic_api_count(config: Config, number: int | None) -> None:
     """Record that this host's `number` of API processes was chosen automatically. None marks the number as fixed."""
     file = config.display_path(config.run) / AUTOMATIC_FILE
-    with suppress(OSError):  # without the file, the number is just not adjusted later
+    # Ignore a failed write: without the file, the number of API processes is just not adjusted later.
+    with suppress(OSError):
         if number is None:
             file.unlink()
         else:
@@ -58,7 +59,8 @@ def adjust_api_count(config: Config, given: int | None, *, follows_load: bool = 
         config = set_api_count(config, given)
         record_automatic_api_count(config, None)
         return config
-    with suppress(OSError, ValueError, TrilithError):  # the number is fixed, or the files are not writable
+    # Keep the number of API processes if it is fixed, or if the files are not writable.
+    with suppress(OSError, ValueError, TrilithError):
         recorded = int((config.display_path(config.run) / AUTOMATIC_FILE).read_text())
         wanted = 1 if follows_load and not is_open_to_hosts(config) else default_api_count()
         own = local_nodes_only(config).api if recorded != wanted else ()

@@ -106,7 +106,8 @@ class ClusterOptions:
 class RestoreSource:
     """The source of a restored cluster: a verified backup of the old cluster's metadata, and details of that cluster.
 
-    The old key files are set only if the new cluster is to use them. The settings come from `setup`.
+    The old key files are set only if the new cluster is to use them. The settings come from `setup`, the backed-up
+    configuration of a host.
     """
 
     snapshot: Path
@@ -238,7 +239,7 @@ def member_folder(member_dir: tuple[str, ...], name: str, position: int) -> str:
 
 def _clean_up_interrupted_create(draft: Path) -> None:
     """Remove the leftovers of an interrupted `initialize_cluster`: node folders, the restore record, and finally the
-    draft."""
+    temporary configuration file `draft`."""
     if not draft.exists():
         return
     (draft.parent / RESTORED_FILE).unlink(missing_ok=True)
@@ -248,7 +249,8 @@ def _clean_up_interrupted_create(draft: Path) -> None:
             shutil.rmtree(draft.parent / folder, ignore_errors=True)
             continue
         if any(folder == node.directory for node in config.member):
-            # Check the cluster id, because a drive with another cluster's member may have been mounted here since.
+            # Check the cluster id, because a drive with another cluster's member may have been mounted here since the
+            # interrupted creation.
             if all(config.cluster_id.encode() in file.read_bytes() for file in Path(folder).glob("journal/*.segment")):
                 shutil.rmtree(folder, ignore_errors=True)
                 with suppress(OSError):
@@ -256,7 +258,8 @@ def _clean_up_interrupted_create(draft: Path) -> None:
             continue
         with suppress(OSError):
             _undo_disk_format(Path(folder), config.cluster_id)
-    sync_directory(draft.parent)  # without the draft, a surviving folder would look like real data
+    # Sync before deleting the draft configuration; without the draft, a surviving folder would look like real data.
+    sync_directory(draft.parent)
     draft.unlink()
 
 

@@ -28,7 +28,8 @@ def was_created_as_server(config: Config) -> bool:
 
 
 def record_first_layout(config: Config) -> None:
-    """Write `layout.first` if it is missing, so that later setting changes cannot alter the answer.
+    """Write `layout.first`, which records whether `trilith server` created the cluster, unless it exists. Later setting
+    changes then cannot alter the result of `was_created_as_server`.
 
     Raises OSError if the drive is full or read-only.
     """

@@ -33,7 +33,8 @@ LOAD_S = 60.0
 """How long a command waits for the API processes to load new keys. They check the files every 2 s."""
 
 EXTRA_MARK = "+"
-"""The separator between node name and number in the name under which an extra API process records its keys."""
+"""The separator between node name and number, in the name under which an extra API process (one started on demand)
+records the key files that it has loaded."""
 
 _ACCEPTED_MAX = 16
 """The maximum number of root secrets that are accepted at the same time."""
@@ -163,7 +164,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
-        if config.is_server:  # the server's environment may still contain the previous secret
+        if config.is_server:  # record the replaced secret, because the server's environment may still contain it
             retired = sorted({*_read_retired_hashes(config), _hash_secret(current.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(current, secret_key=secret))

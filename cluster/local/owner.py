@@ -17,7 +17,7 @@ from cluster.work_folder import LOCK_FILE, RUN_NAME, active_folder, is_supervise
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
-# A metrics scraper may own metrics.token.
+# metrics.token is left out of the ownership check, because a metrics scraper may own that file.
 _READ_PATTERNS = (*(name for name in TOP_LEVEL_FILES if name != "metrics.token"), COPY_FILE, "tls/*")
 
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.x509 import oid
-else:  # imported lazily, because most processes need only the file names
+else:  # the certificate library is imported lazily, because most processes need only this module's file names
     x509 = import_lazily("cryptography.x509")
     oid = import_lazily("cryptography.x509.oid")
     serialization = import_lazily("cryptography.hazmat.primitives.serialization")
@@ -126,7 +126,7 @@ def install_certificate(folder: Path, certificate: Path, key: Path) -> None:
 def _load_certificate_chain(certificate: Path, key: Path) -> list[x509.Certificate]:
     try:
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
-        # Drops any private key that is in the same file.
+        # Parse only the certificates, which drops any private key that is in the same file.
         return x509.load_pem_x509_certificates(certificate.read_bytes())
     except (OSError, ValueError) as error:
         raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
@@ -314,7 +314,8 @@ def _write_certificate(folder: Path, names: list[x509.GeneralName]) -> None:
         _read_key(folder, CA_KEY),
         _server_auth_usage(),
         x509.SubjectAlternativeName(dict.fromkeys(names)),
-        valid=LIFETIME_MAX - timedelta(days=2),  # allows for backdating by a day and an inclusive end
+        # Two days shorter, because the start is backdated by a day and the end date is inclusive.
+        valid=LIFETIME_MAX - timedelta(days=2),
     )
     write_public_file(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
 

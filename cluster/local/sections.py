@@ -40,7 +40,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
         config = validate_config(deepcopy(wanted) | base, source or file)
         if wanted != current:
             after = dump_values(wanted).encode()
-            # The file was edited by hand.
+            # If the file was edited by hand, change its text in place to keep the comments and formatting.
             if before != dump_values(current).encode() or parse_toml(after, file) != wanted:
                 from cluster.local.toml_text import edit_toml_text  # imported lazily to save memory in all forks
 
@@ -121,7 +121,7 @@ def locked_for_change(lock: Path) -> Iterator[None]:
         cause = (lock.parent / RUN_NAME / UNSTORED_FILE).read_text()
         if (
             read_pid(lock.parent / RUN_NAME / PID_FILE) != os.getpid()
-        ):  # the supervisor is exempt, because it repeats its changes at each start
+        ):  # the supervisor may write anyway, because it repeats its changes at each start
             raise Unavailable("NotStored", f"{lock.stem} was not changed, because no drive accepts writes: {cause}")
     held = lock_file(
         lock,

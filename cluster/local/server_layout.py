@@ -31,7 +31,8 @@ _TWO_PARITIES_MAX = 8
 
 
 class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The size of a server and the state of any resize in progress, as stored in `layout.json`."""
+    """The number of drives of `trilith server`, and the state of any drive addition or removal in progress, as stored
+    in `layout.json`."""
 
     drives: int = 0
     """The number of drives for which the members and the default redundancy were last adjusted."""

@@ -24,9 +24,10 @@ from cluster.sealing import Sealer
 _PURPOSE = "setup of a host"
 """The associated data with which the secrets are encrypted. It contains spaces, so it cannot equal an access key."""
 _LAYOUTS = {True: "layout server", False: "layout up"}
-"""Pseudo node names that record a host's layout in `Setup.nodes`, keyed by whether the host is a server.
+"""Pseudo node names that record a host's folder layout in `Setup.nodes`, keyed by whether `trilith server` runs the
+host.
 
-A new field is not possible, because earlier releases would refuse it. No real node can have such a name.
+A new field in `Setup` is not possible, because earlier releases would refuse it. No real node can have such a name.
 """
 
 
@@ -102,7 +103,8 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def pack_setup(config: Config) -> bytes:
-    """Return this host's current setup, encoded for a mirror or backup. Unreadable files are left out."""
+    """Return this host's configuration and secrets as an encoded `Setup`, for a metadata mirror or a backup. Unreadable
+    files are left out."""
     config = _reload_config(config)
     files, sealed = {}, b""
     for name, file in _setup_files(config).items():
@@ -124,7 +126,8 @@ def pack_setup(config: Config) -> bytes:
 
 
 def unpack_setup(packed: bytes) -> Setup | None:
-    """Decode a setup. Returns None if it is empty or corrupt, or if it has settings of a later release."""
+    """Decode a host's stored configuration and secrets. Returns None if the data is empty or corrupt, or if it has
+    settings of a later release."""
     with suppress(Refused, *UNDECODABLE):
         setup = msgspec.msgpack.decode(packed, type=Setup)
         if (not setup.checksum or setup == _with_checksum(setup)) and setup.config.member:
@@ -133,7 +136,8 @@ def unpack_setup(packed: bytes) -> Setup | None:
 
 
 def setup_version(config: Config) -> object:
-    """Return a value that changes whenever one of the files in the host's setup changes."""
+    """Return a value that changes whenever one of the configuration or secret files that `pack_setup` stores
+    changes."""
     files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_setup_files(config).values())
     return tuple(map(file_version, files))
 

@@ -26,7 +26,7 @@ from cluster.local.accounts import chown_hint, passwd_entry, started_as_root, us
 from cluster.volumes import is_mount_point
 from cluster.work_folder import persistent_folder_of
 
-# The owner must be able to read these, to import modules and start processes.
+# The cluster's owner must be able to read these files, to import modules and start processes.
 _INSTALLATION_FILES = (sys.executable, os.__file__, __file__)
 _LINKS_MAX = 40  # the kernel's limit on symbolic links in one path
 _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 8, 47, 2  # constants from linux/prctl.h
@@ -42,7 +42,7 @@ def switch_to_owner(owner: os.stat_result, folder: Path) -> bool:
     uid, account = owner.st_uid, passwd_entry(owner.st_uid)
     gid = account.pw_gid if account else owner.st_gid
     groups = os.getgrouplist(account.pw_name, gid) if account else [gid]
-    # Keeps a Kubernetes pod's fsGroup.
+    # Keep this process's groups if the owner may need them to access the folder, as with a Kubernetes pod's fsGroup.
     groups += filter(None, os.getgroups() if folder.stat().st_uid != uid or not account else ())
     subject = f"{persistent_folder_of(str(folder))} belongs to user {user_name(uid)}"
     install = "install Trilith and its Python where all users can read them, such as in /opt"

@@ -96,11 +96,12 @@ Any other content describes the cause of a failure.
 """
 _STABLE_S = 5.0  # a process that has run this long has its restart backoff reset
 _EXITS_MAX = 3  # after this many exits, a process counts as failed whenever it is not ready
-_LOCK_TRIES = 10  # retried, because `is_supervised` briefly holds the lock
+_LOCK_TRIES = 10  # attempts to acquire the supervisor lock, which `is_supervised` may briefly hold
 _STORE_S = 60.0
 _KILLED_S = 2.0  # wait after SIGKILL, which a process blocked on a drive can survive
 _MOUNT_CHECK_S = 2.0
-_SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
+# The order in which roles are stopped: clients before their servers.
+_SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))
 
 _log = get_logger("supervisor")
 
@@ -133,7 +134,7 @@ class Child:
     # Set when supervision of the node has finished.
     supervision_finished: trio.Event = field(default_factory=trio.Event)
     readd_after_removal: bool = False  # whether to add the node again after its removal
-    is_replaceable: bool = False  # whether the server can replace the node without an operator
+    is_replaceable: bool = False  # whether `trilith server` can replace the node without an operator
     paused: bool = False  # stopped on request
     is_drive_failed: bool = False  # paused because its drive has failed
 
@@ -219,7 +220,8 @@ def keep_pid_file(run: Path) -> Iterator[None]:
 
 
 def wait_until_stored(folder: Path) -> None:
-    """Wait until the supervisor has copied the current files of a work folder to the drives.
+    """Wait until the supervisor has copied the current files of a work folder (the temporary copy of the settings and
+    keys from which a host runs) to the drives.
 
     Does nothing for any other folder. Raises Unavailable (NotStored) if the copy fails or times out.
     """
@@ -379,7 +381,7 @@ class Supervisor:
                         nursery.start_soon(self._stop_child, child)
         writers = filter(_writes_chunks, self.children)
         if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
-            # No pid file remains to reveal the crash at the next start.
+            # Flag the disks now, because no pid file remains to reveal the crash at the next start.
             await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
     async def stop_for_failed_drive(self, child: Child) -> None:
@@ -412,7 +414,7 @@ class Supervisor:
                 child.paused = child.is_drive_failed = False
                 backoff = timings.restart_backoff_min_s
                 continue
-            # Checked first: the drive may be mounted just before the exit.
+            # Check for data before the process runs, because the drive may be mounted just before the process exits.
             lacked_data = await self._has_data(child.node) is False
             if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
@@ -446,7 +448,8 @@ class Supervisor:
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
     def _report_not_restarted(self, child: Child, code: int, *, awaits_data: bool) -> None:
-        # Happens to two members whenever a cluster grows to three hosts.
+        # A member logs "retired" when it has moved or was replaced, as two members do whenever a cluster grows to three
+        # hosts.
         is_retired = child.log.last_event() == "retired"
         what = "has stopped on this host" if is_retired else f"{describe_exit(code)} and is not restarted"
         previous_failure, child.failure = child.failure, self._failure_message(child, what)
@@ -455,7 +458,8 @@ class Supervisor:
             what = "cannot run with the data in its folder, so the server replaces it"
             child.failure = f"{child.name} {what}; see {self.log_file(child.name)}"
         self.changed.set()
-        if is_retired and child.was_ready:  # a normal handover, so the advice in the logged reason is not needed
+        # The member was handed over normally, so the advice in its logged reason is not needed.
+        if is_retired and child.was_ready:
             self._report(f"{child.name} has stopped on this host, because it has moved or was replaced")
         elif not child.is_replaceable or child.failure != previous_failure:
             self._report(child.failure)

@@ -1,4 +1,5 @@
-"""Checks that all commands apply to a cluster on MinIO's folders. `api.migration.minio.takeover` fills that cluster.
+"""Checks that guard all commands while Trilith takes over MinIO's folders, that is, imports their data in place.
+`api.migration.minio.takeover` does the import.
 
 * The cluster is in `FOLDER/.trilith`. MinIO ignores that name, and no bucket can have it.
 * The `takeover` section of the configuration is written when the cluster is created, and never added later. Data is
@@ -27,7 +28,8 @@ RECORD_NAME = ".takeover"
 """The folder in which the import records its progress. It exists only until the takeover is finished."""
 
 JOURNAL_FILE = f"{MINIO_NAME}/moved-to-trilith.json"
-"""A file on each MinIO drive that is written before a moving takeover removes any of MinIO's files."""
+"""A file on each MinIO drive. An import that moves MinIO's data, instead of copying it, writes this file before it
+removes any of MinIO's files."""
 
 COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
 """The environment variable that marks the processes that copy MinIO's data. No client knows their ports."""

@@ -86,9 +86,10 @@ class PeerCheck:
         return self._registry
 
     async def adopt(self, registry: Registry, *, forged: Registry | None = None) -> None:
-        """Switch to a registry and store it for the other processes, if it is newer than the current registry.
+        """Switch to a key registry and store it for the other processes, if it is newer than the current registry.
 
-        An older registry is accepted only if the current one equals `forged`.
+        An older registry is accepted only if the current one equals `forged`, a registry that the leader's log never
+        contained.
         """
         if registry.revision > self.current().revision or self._registry == forged:
             self._apply_registry(registry)
@@ -117,7 +118,7 @@ class PeerCheck:
         """
         active = self.current().active
         self._own_hosts = {one.host for one in active if one.key == read_node_key(self._folder, one.key.name)}
-        # Capped, because the cluster may have shrunk since this host was last up.
+        # The quorum size is capped at 2, because the cluster may have shrunk since this host was last up.
         self._quorum = min(2, members // 2 + 1)
         self.may_be_stale = self._registry.enforced and len({one.host for one in active} - self._own_hosts) > 1
         return self.may_be_stale

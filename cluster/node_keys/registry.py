@@ -55,7 +55,8 @@ class NodeKey(msgspec.Struct, frozen=True, array_like=True):
 class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
     """One key in the registry. `host` is the address of its host, or the node's name while that address is unknown.
 
-    `signature` was made with the key `sponsor`. It covers the key and the `revision` at which the key was registered.
+    `signature` was made with the key `sponsor`, which belongs to the node that registered the entry. It covers the key
+    and the `revision` at which the key was registered.
     """
 
     key: NodeKey
@@ -234,7 +235,8 @@ def may_replace_registry(known: Registry, offered: Registry, sender: NodeKey) ->
     """Return whether a host should accept the registry that a peer offers, replacing the `known` one."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
-    if not known.enforced:  # this host may not have any sponsor's key yet
+    # Check only the sender, not the signature: this host may not yet have the key of any node that signs registries.
+    if not known.enforced:
         return known.admits(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}
     for entry in offered.entries:

@@ -380,7 +380,7 @@ class Call:
         if file is not None:
             if not session.queue.maybe_send_file(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
-            self._ticket = 0  # matches no queued frame, so the request counts as sent
+            self._ticket = 0  # this ticket matches no frame in the send queue, so the request counts as sent
         else:
             self._ticket = session.queue.put(frame)
             if others:

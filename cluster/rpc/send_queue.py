@@ -31,7 +31,8 @@ class SendQueue:
         self._token = trio.lowlevel.current_trio_token()
 
     def put(self, frame: bytes) -> int:
-        """Queue a frame; the caller then calls `flush` or `wake_writer`. Returns a ticket for `remove`."""
+        """Queue a frame; the caller then calls `flush` or `wake_writer`. Returns a number (ticket) by which `remove`
+        can find the frame."""
         self._tickets = ticket = self._tickets + 1
         self._queued[ticket] = frame
         self.bytes += len(frame)

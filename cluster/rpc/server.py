@@ -111,7 +111,8 @@ class Request:
 
 
 class Reply(msgspec.Struct, eq=False):
-    """The handle through which an inline handler responds, exactly once, either immediately or later.
+    """The object through which an inline handler (one that runs directly in the connection's read loop) responds,
+    exactly once, either immediately or later.
 
     Its methods never wait, and must be called in the same trio run. A response that is not `is_awaited` any more is
     dropped.

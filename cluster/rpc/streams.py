@@ -42,7 +42,8 @@ Even a slow link must be able to carry this amount within `timings.transfer_idle
 """
 
 _TRANSFER_BUFFER_RANK = 16
-"""Under a memory limit, a transfer gets the same socket buffer size as the client connection with this number."""
+"""Under a memory limit, socket buffers shrink as more connections open. A bulk transfer gets the buffer size of the
+n-th client connection, with n being this value."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
@@ -54,7 +55,8 @@ _MSG_CTRUNC = 8  # MSG_CTRUNC from linux/socket.h; a plain int is faster than Py
 _FILES_MAX = 2
 """The maximum number of received file descriptors that may be waiting for their requests.
 
-A read stops at the bytes that carry a descriptor, so only the frame before those bytes can still be waiting with one.
+A read stops at the bytes that carry a descriptor, so only the frame before those bytes can still be waiting with a
+descriptor.
 """
 
 _RECORD_BYTES = 16 * 1024
@@ -493,7 +495,7 @@ class TlsConnection(Connection):
         """Decrypt everything that has arrived and fits into `view`. A return to trio costs more than several
         records."""
         size, fetched = self._decrypt(view) if self._holds_bytes else 0, self._fetch_bytes
-        # Bounded, because near-empty records might never fill the view.
+        # Limit the number of socket reads, because nearly empty TLS records might never fill the buffer.
         fetches_left = len(view) // self._fetch_bytes + 2
         while size < len(view) and self._read_error is None and fetched == self._fetch_bytes and fetches_left:
             fetches_left -= 1

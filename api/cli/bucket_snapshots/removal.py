@@ -1,4 +1,5 @@
-"""Removes a bucket that has snapshots or a history, for `trilith bucket remove`."""
+"""Removes a bucket that has snapshots or a history (past states kept for a time window), for
+`trilith bucket remove`."""
 
 import time
 

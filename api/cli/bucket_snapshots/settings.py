@@ -76,8 +76,8 @@ def remove_snapshot(client: Client, bucket: str, label: str) -> None:
 
 
 def describe_snapshots(past: Past) -> list[str]:
-    """Return output lines for the bucket's snapshot schedules, its history, and the previous objects that they
-    preserve.
+    """Return output lines for the bucket's snapshot schedules, its history setting, and the overwritten or deleted
+    objects that snapshots and history preserve.
 
     The list is empty for a bucket without snapshots or a history.
     """

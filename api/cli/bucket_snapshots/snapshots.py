@@ -122,7 +122,8 @@ def erase(name: str, key: str, yes: bool, cluster: SelectedCluster, as_json: boo
             try:
                 done = decode(client.call("POST", f"{bucket_path(name)}/erase", query={"key": key}), KeyErased)
             except Refused as error:
-                # The cluster-key commands use this error code too, so the hint is added here.
+                # The error code KeyInUse also has a meaning for encryption keys, so the hint that is specific to
+                # objects is added here.
                 if error.code == "KeyInUse":
                     error.message += (
                         "; delete the object with `trilith rm`, and use `--version-id` for each version that "

@@ -1,4 +1,5 @@
-"""Compatibility entry point. A `trilith check` of release 0.3 that started before an upgrade still runs this module."""
+"""Compatibility entry point. A `trilith check` process of release 0.3 that was started before an upgrade runs this
+module with `python -m`, so the module path must keep working."""
 
 import sys
 

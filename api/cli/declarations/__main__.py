@@ -1,5 +1,5 @@
-"""Compatibility entry point. A supervisor of release 0.3 or earlier that is still running uses this module for
---apply."""
+"""Compatibility entry point. A supervisor of release 0.3 or earlier that keeps running after an upgrade runs this
+module to apply the file given with `--apply`."""
 
 import sys
 

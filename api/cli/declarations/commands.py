@@ -85,8 +85,8 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
 
 
 def read_on_host[T](directory: str | None, read: "Callable[[TargetCluster], Awaitable[T]]") -> T:
-    """Call `read` with direct access to the metadata and the cluster key. Works only on a host of the cluster, because
-    no other machine has that key."""
+    """Call `read` with direct access to the metadata and the cluster key (the master encryption key). Works only on a
+    host of the cluster, because no other machine has the cluster key."""
     from api.host.session import run_with_cluster  # imported here because these modules load slowly
     from api.operator.declarations.site import TargetCluster
     from cluster.identity import read_cluster_keys, read_credentials

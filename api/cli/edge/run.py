@@ -106,7 +106,8 @@ def run(
     token = _read_token(directory, token_file, origins)
     origin_tls_context(token)  # rejects unusable certificates in the token before anything starts
     act_as_owner(directory, starts=True, mark="chunks/*")
-    drop_root_permanently()  # before loading the certificate, to prove that the edge can reload it without root
+    # Drop root before loading the certificate, to prove that the edge can reload it without root.
+    drop_root_permanently()
     tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
         held.callback(os.close, _lock_cache_folder(directory))

@@ -140,7 +140,7 @@ def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> Ru
     try:
         return decode(client.send_json("POST", path, msgspec.structs.asdict(rule)), RuleList)
     except Refused:
-        if is_new:  # delete the new target again, because its signing secret was never shown
+        if is_new:  # the rule was not added, so delete the target created for it, whose signing secret was never shown
             with suppress(TrilithError):
                 client.call("DELETE", target_path(rule.target)).body()
         raise

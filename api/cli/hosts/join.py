@@ -145,7 +145,7 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
         cluster_directory(directory), options | {name: options[name] or None for name in _LISTEN_OPTIONS}
     )
     act_as_owner(spec.folder, starts=True)
-    # Must happen before root privileges are dropped.
+    # If only root can read these input files, copy them now, before root privileges are dropped.
     secret_file, settings = readable_input_path(secret_file), readable_input_path(settings)
     spec = start_as_owner(spec, serves=True)
     warn_about_minio_variables()

@@ -93,7 +93,8 @@ def minio(
     report.settings += found.notes + _describe_minio_config(volume)
     if any((one / JOURNAL_FILE).exists() for one in given):
         report.settings.append(f"the objects that a takeover has already moved from these folders into {INNER_NAME}")
-    # MinIO takes no lock, so only a change in its folders shows that it is running.
+    # MinIO does not lock its folders, so the only sign that it is still running is that the folders changed during the
+    # import.
     if survey_volume(volume, buckets, users=False).fingerprint != found.fingerprint:
         report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
@@ -138,7 +139,8 @@ def _describe_minio_config(volume: Volume) -> list[str]:
 
 
 def _finish_with_takeover_plan(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
-    """Print the plan of a takeover. Exit with INCOMPLETE if there is not enough space, or if anything would be lost."""
+    """Print how `trilith server` would take over MinIO's folders. Exit with INCOMPLETE if there is not enough space, or
+    if anything would be lost."""
     folders = [one / INNER_NAME for one in given]
     if any(map(has_cluster, folders)) and any((one / JOURNAL_FILE).exists() for one in given):
         advice = "Start `trilith server` on the folders to resume an unfinished move"
@@ -157,7 +159,8 @@ def _finish_with_import_plan(
     """Print the import plan for the buckets, and the problems found on MinIO's drives. Exit with INCOMPLETE if anything
     would be lost.
 
-    `root` is passed to `plan_users` as `default_root`. It is set only for a takeover.
+    `root` is passed to `plan_users` as `default_root`. It is set only when planning how `trilith server` would take
+    over MinIO's folders.
     """
     named = {name for bucket in plan.buckets for name in bucket.damaged.first}
     losses = {what: reason for what, reason in found.losses.first.items() if what not in named}
@@ -168,7 +171,8 @@ def _finish_with_import_plan(
         notes = [*dict.fromkeys(notes + [f"{what}: {reason}" for what, reason in planned.notes.items()])]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
     seconds = math.ceil(found.estimated_import_s * plan.objects / max(1, found.objects))
-    printed = plan if as_json else replace(plan, lack_of_space="")  # the lack of space is printed last, below
+    # Omitted from the plan here, because the lack of space is printed at the end of the output.
+    printed = plan if as_json else replace(plan, lack_of_space="")
     print_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []

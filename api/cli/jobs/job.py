@@ -35,7 +35,7 @@ def list_jobs(bucket: str | None, cluster: SelectedCluster, as_json: bool) -> No
     """List the running and recently finished jobs of a bucket, or of all your buckets."""
     with cluster.client() as client:
         found = _list_bucket_jobs(client, bucket) if bucket else _list_all_jobs(client)
-        by_id = {one.id: one for one in found}  # a job can belong to two buckets
+        by_id = {one.id: one for one in found}  # removes duplicates: a job that involves two buckets is listed by both
     jobs = [by_id[job_id] for job_id in sorted(by_id)]
     if as_json:
         print_json(JobList(jobs))

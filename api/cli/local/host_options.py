@@ -32,8 +32,8 @@ def make_folders_absolute(
 def resolve_member_folders(
     context: click.Context, option: click.Parameter, folders: tuple[str, ...]
 ) -> tuple[str, ...]:
-    """Click callback for --member-dir. On a MinIO drive it selects Trilith's own subfolder, because MinIO would mistake
-    a member's folder for a bucket."""
+    """Click callback that resolves the folders of --member-dir. For a MinIO drive it returns Trilith's own subfolder of
+    the drive, because MinIO would mistake a metadata member's folder for a bucket."""
     return make_folders_absolute(context, option, tuple(str(cluster_folder(Path(one))) for one in folders))
 
 

@@ -72,7 +72,8 @@ def status(
             _fetch_and_print_status(folder, endpoint, **form)
         time.sleep(WATCH_INTERVAL_S)
     facts = _fetch_and_print_status(folder, endpoint, **form)
-    # Scripts use the exit code to check that the data is intact, so other problems affect it only with --strict.
+    # Scripts use the exit code to check that the data is intact, so only under-replication and unavailability set it.
+    # Other problems set it only with --strict.
     if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
@@ -167,7 +168,8 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
 
 
 def _collect_findings(facts: StatusFacts) -> list[Finding]:
-    """Return the findings of the status, plus those that the command derives itself.
+    """Return the findings (problems, advice and informational messages) that the server reports, plus those that the
+    command derives itself.
 
     An API process of release 0.1.0 sends `reasons` and `notes` instead of findings. Its `notes` may describe failures,
     so they are shown as advice.
@@ -325,7 +327,8 @@ def _repair_lines(repair: RepairFacts) -> Iterator[str]:
     """Yield lines about the progress of the steward's replica scan or repair."""
     if repair.is_scanning:
         yield f"scanning replicas: {repair.made} created, {plural(repair.checked, 'chunk')} checked so far"
-    # The step stays at "counting" while any chunk is lost.
+    # The repair step stays at "counting" (the replica scan) while any chunk is lost, so print nothing for that step if
+    # no repairs are left.
     elif repair.step != "done" and (repair.left or repair.step != "counting"):
         left = (
             f"{repair.left} ({human_bytes(repair.left_bytes)}) left"

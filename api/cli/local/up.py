@@ -163,7 +163,7 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
     if os.access(folder / FILE_NAME, os.R_OK):
         config = load(folder / FILE_NAME)
         drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
-        # Replacing a member writes to the parent folder.
+        # Replacing a metadata member writes to the parent of the member's folder, so the unit lists that parent.
         drives += [config.path(node.directory).parent for node in config.member]
         drives += [config.path(config.audit.directory)]
     else:
@@ -193,7 +193,7 @@ def down(directory: str | None, yes: bool) -> None:
         click.echo(stop_message)
     else:
         print_message(f"no cluster runs in {folder}")
-    # Only suggests other clusters; stopping one by guessing would be too risky.
+    # Other running clusters are only suggested, never stopped: guessing which one the user meant would be too risky.
     if directory is None and not (folder / FILE_NAME).exists():
         for other in known_clusters.remembered_and_service_clusters():
             print_message(

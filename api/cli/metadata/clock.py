@@ -50,7 +50,8 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
 
 
 async def _refresh_and_read_clock(operator: MembershipClient, first: ConfirmClock | None = None) -> Clock:
-    """Commit `first` (or a no-op) to bring the cluster's clock up to date, and return the clock."""
+    """Commit the command `first` (or a no-op) to the Raft log, which brings the cluster's clock up to date, and return
+    the clock."""
     deadline = trio.current_time() + CHANGE_TIMEOUT_S
     await operator.client.commit(first or Touch(), deadline=deadline)
     found = (await operator.client.read(GetSpace(), deadline=deadline)).space.clock

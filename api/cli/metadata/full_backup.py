@@ -1,4 +1,4 @@
-"""Implements `trilith backup add`, `list`, `verify_full_backup` and `remove` for full backups."""
+"""Implements `trilith backup add`, `list`, `verify` and `remove` for full backups."""
 
 import os
 import shlex
@@ -103,7 +103,7 @@ def run_full_backup(
             f"Keep a copy of {config.display_path(config.identity.cluster_key)} off-site, and separate from the backup."
         )
         print_message(f"The backup does not contain it, and without it {need}.")
-    if schedule:  # set again here, in case the cluster could not store the schedule during the run
+    if schedule:  # store the schedule a second time, in case the attempt during the backup run failed
         set_schedule(config, added.destination, schedule)
     if added.not_removed:
         print_message(f"the run is saved, but {escape_for_terminal(added.not_removed)}")
@@ -126,8 +126,8 @@ def _print_resume_hint_on_interrupt() -> Iterator[None]:
 
 
 def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[RunManifest], bool]:
-    """Return the readable runs of a full backup, and whether all runs were readable. Print the error for each
-    unreadable run."""
+    """Return the manifests of a full backup's readable runs (one run for each time the backup was made), and whether
+    all runs were readable. Print the error for each unreadable run."""
     unreadable: dict[str, Corrupt | Refused] = {}
     with open_backup(text, directory, key_file) as destination:
         runs = destination.list_runs(unreadable)
@@ -293,10 +293,11 @@ def open_backup(
     if directory is not None or text.startswith(TARGET_PREFIX):
         config = load_cluster_config(directory)
     elif (needs_key or is_bucket_destination(text)) and key_file is None:
-        # Without a cluster, `open_destination` reports that the key file is needed.
+        # Ignore errors: if no cluster is found, `open_destination` reports that the cluster key file is needed.
         with suppress(TrilithError, OSError):
             config = load_cluster_config(None)
-    # Scheduled backups must still be able to use the files, so do not create them as root.
+    # Scheduled backups run as an ordinary user and must be able to use the backup's files, so do not create those files
+    # as root.
     if config is None and not is_bucket_destination(text) and os.geteuid() == 0:
         act_as_owner(backup_root_folder(text))
     with (

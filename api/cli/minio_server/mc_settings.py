@@ -47,8 +47,8 @@ def _put_bucket_setting(target: RemotePath, setting: str, document: bytes) -> No
 def _add_setting_element(
     target: RemotePath, setting: str, root: str, name: str, fields: dict[str, Any], id_name: str
 ) -> None:
-    """Add an element, such as a rule, to a bucket setting. The element's id is a hash of its content, so a repeated job
-    adds no duplicate."""
+    """Add an element, such as a rule, to a bucket setting. The element's id is a hash of its content, so running the
+    same command twice adds no duplicate."""
     own_id = hashlib.sha256(json.dumps(fields).encode()).hexdigest()[:20]
     current = xml.parse(document, root).children if (document := _get_bucket_setting(target, setting)) else []
     kept = [_serialize_node(node) for node in current if node.value(id_name) != own_id]

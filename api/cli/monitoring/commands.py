@@ -115,7 +115,9 @@ def _ensure_metrics_token(config: Config, file: Path) -> bool:
     except FileNotFoundError:
         if uses_tcp(config):
             write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
-        else:  # a cluster without TCP has only one host, and a random token survives a key rotation
+        # A cluster without TCP has only one host, so use a random token, which stays valid when the cluster key is
+        # replaced.
+        else:
             make_token(file)
         print_message(f"created {shown}; Prometheus needs this file")
         return uses_tcp(config)
@@ -187,7 +189,9 @@ def _other_operator_addresses(config: Config, nodes: Collection[Node], own: Coll
     found, is_complete = [], True
     for api in config.api:
         if api in local.api and api.operator_listen == local.api[0].operator_listen:
-            continue  # this host's running API process, whose port may have been picked at startup
+            # Skip this host's running API process: its address is already known, and its port may have been picked at
+            # startup.
+            continue
         host, its_port = parse_listen(api.operator_listen)
         if host in _WILDCARD_ADDRESSES or (is_loopback(host) and api not in local.api):
             host = next(iter(own), api.host) if api in local.api else api.host

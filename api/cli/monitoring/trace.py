@@ -103,7 +103,7 @@ def _missing_request_warnings(page: TracePage, known: set[str]) -> Iterator[str]
 def _format_traced_request(one: TracedRequest) -> str:
     size = human_bytes(one.received_bytes + one.sent_bytes)
     who = f"{one.time}  {one.process}  {one.client}  {one.user or '-'}"
-    # For non-S3 requests, the operation only repeats the method and path.
+    # For non-S3 requests, the operation name only repeats the method and path, so it is not printed.
     operation = "" if ":" in one.operation else one.operation
     what = "  ".join(filter(None, (f"{one.method} {one.path}", operation, one.code)))
     return escape_for_terminal(f"{who}  {one.status}  {one.ms:8.1f} ms  {size:>10}  {what}")

@@ -146,7 +146,7 @@ class BucketChanges:
             )
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
-        # Set last, so that the rate limit does not slow the other changes.
+        # Set the rate limits last, so that they do not slow the requests for the other changes.
         if rates := rate_limits_body(self.limit_requests, self.limit_bytes):
             found["limits"] = put("limits", rates)
         return found

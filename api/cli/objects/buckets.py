@@ -107,7 +107,7 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
     locked = SkippedObjects("could not be deleted because of a lock, so the bucket was kept")
     with cluster.client() as client:
         found = _fetch_if_allowed(client, bucket_path(bucket)) if recursive else {}
-        # For a snapshot alias, the response describes the underlying bucket.
+        # If `bucket` is a snapshot alias, the response describes the underlying bucket, so compare the names.
         keeps_past = found.get("keeps_past") and found["name"] == bucket
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"

@@ -35,7 +35,8 @@ class SyncedFileCache:
     def __init__(self, known: set[bytes]) -> None:
         self.known = known
         self.confirmed: set[bytes] = set()
-        self._settled_s = time.time() - UNCHANGED_S_MIN  # computed once, before any file is read
+        # Files changed after this time are not cached; computed once, before any file is read.
+        self._settled_s = time.time() - UNCHANGED_S_MIN
 
     def is_unchanged(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
         """Return whether an earlier run found the file identical to this object, and neither has changed since."""

@@ -178,7 +178,7 @@ def clear(
     def change(client: Client, one: names.Name) -> None:
         client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_lock_query(one, bypass=bypass)).body()
 
-    # Probably an unset variable in a script, as in BUCKET/$KEY.
+    # A trailing slash without a key probably comes from an unset variable in a script, as in BUCKET/$KEY.
     if name.endswith("/") and not recursive and not names.parse_name(name).key:
         raise click.UsageError(
             "the key is missing; to remove the default retention, give the bucket without a trailing slash"

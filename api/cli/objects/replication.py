@@ -197,13 +197,14 @@ def _is_making_progress(link: LinkState) -> bool:
 
 
 def _is_sending_older_versions(moment: float, link: LinkState) -> bool:
-    """Return whether the link is still sending versions from before `moment`. A verification skips such pending
-    versions, so the command must wait for them."""
+    """Return whether the replication to a target is still sending versions from before `moment`. A verification of the
+    replicas skips such pending versions, so the command must wait for them."""
     return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
 
 
 def _request_link_check(client: Client, bucket: str) -> None:
-    """Ask the steward to check the bucket's replication links again, so that a wait does not stop on outdated state."""
+    """Ask the steward to recheck the bucket's replication to each target, so that a waiting command does not stop
+    because of outdated state."""
     with suppress_refused("AccessDenied"):
         _post_if_supported(client, f"{bucket_path(bucket)}/replication/check")
 
@@ -211,8 +212,8 @@ def _request_link_check(client: Client, bucket: str) -> None:
 def _wait_for_links(
     client: Client, bucket: str, target: str | None, keeps_waiting: Callable[[LinkState], bool]
 ) -> BucketReplication:
-    """Poll the replication state until `keeps_waiting` is false for the link to `target`, or for all links, and return
-    that state."""
+    """Poll the bucket's replication state until `keeps_waiting` is false for `target` (for all targets if it is None),
+    and return that state."""
     say_at = time.monotonic() + _STATUS_INTERVAL_S
     with progress_meter(in_bytes=False) as progress:
         while True:
@@ -245,8 +246,8 @@ def _require_complete(bucket: str, found: BucketReplication) -> None:
 
 
 def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
-    """Start a verification with repair, to resend the versions that a target has lost. The search for existing versions
-    would skip them, because they were sent before."""
+    """Start a comparison with the target, with repair, to resend the versions that the target has lost. The normal
+    replication of existing versions would skip them, because they were sent before."""
     if _post_if_supported(client, _verification_path(bucket), VerifyRequest(target, repair=True)):
         print_message(
             f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"

@@ -1,5 +1,5 @@
-"""The `trilith bucket set` options that rewrite a bucket's existing objects, and the output for the plan and progress
-of a rewrite."""
+"""The `trilith bucket set` options that rewrite a bucket's existing objects (to encrypt or compress them, or change
+their redundancy), and the output for the plan and progress of that rewrite."""
 
 from collections.abc import Callable, Iterator
 from typing import Any

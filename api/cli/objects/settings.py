@@ -27,7 +27,7 @@ from cluster.text import decode_json, plural, to_utf_8
 
 _version_option = version_option("Use this version of the object instead of the current one.")
 
-_LINK_LIFETIME_S = 900  # long enough for a client whose clock is some minutes behind
+_LINK_LIFETIME_S = 900  # lifetime of a presigned URL; long enough for a client whose clock is some minutes behind
 
 
 @click.group(cls=CommandGroup)

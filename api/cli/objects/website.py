@@ -116,7 +116,7 @@ def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
         return
     if not confirmed:
         if any(exposure["certain"] for exposure in found.get("still_public", ())):
-            return  # the bucket's own policy or ACL already defines what is public
+            return  # the bucket's own policy or ACL already defines what is public, so leave its access unchanged
         if decode(client.call("GET", path), dict[str, Any])["objects"]:
             message = f"the bucket {bucket!r} has objects that are not public; --public lets everybody read them all"
             raise Refused("BucketNotEmpty", message)

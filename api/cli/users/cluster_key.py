@@ -48,7 +48,8 @@ PREVIOUS_MAX = 8
 """The maximum number of previous keys in the cluster key file."""
 
 _SECRETS_PER_BATCH = 1000
-"""The number of secrets that one metadata command re-encrypts. This is the maximum that the state machine accepts."""
+"""The number of secrets that one metadata command re-encrypts. This is the maximum that the metadata service
+accepts."""
 
 
 @click.group(cls=CommandGroup)
@@ -127,7 +128,7 @@ def rotate(directory: str | None) -> None:
                 raise Refused("OtherHosts", message)
             keys = _add_next_key(config, keys, sharing)
         else:
-            # The key file may have just been copied to this host, and not be loaded yet.
+            # The key file may have just been copied to this host, so the API processes may not have loaded it yet.
             sharing.publish_local_files(CLUSTER_KEY)
         keys = keys.with_next_key_activated(datetime.now(UTC))
         write_cluster_keys(file, keys)
@@ -203,7 +204,8 @@ def _store_previous_keys_in_backups(config: Config) -> None:
         config, lambda meta: MetaCalls(meta, config.timings).read_or_default(ListBackups(), BackupsFound())
     )
     is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
-    # A paused cluster may be a test restore, which must not write to the real cluster's backups.
+    # A cluster whose background work is paused after a restore may be a test restore, which must not write to the real
+    # cluster's backups.
     for record in () if is_paused else found.records:
         if any(run and run.full for run in (record.good, record.running, record.failed)):
             try:
@@ -251,7 +253,7 @@ async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -
 
 async def _require_feature_level(meta: AccessMetadata, config: Config) -> None:
     await MetaCalls(meta, config.timings).read(ListUsers(limit=1))
-    if not meta.access_revision:  # the access revision exists only from feature level 2 on
+    if not meta.access_revision:  # the revision counter of users and permissions exists only from feature level 2 on
         message = "replacing the cluster key needs feature level 2 or higher; run `trilith level --raise`"
         raise Refused("LevelTooLow", message)
 

@@ -1,4 +1,4 @@
-"""`trilith kms`: manages the named keys that encrypt objects."""
+"""`trilith kms`: manages the KMS keys (also called named keys) that encrypt objects."""
 
 import os
 import time
@@ -27,7 +27,7 @@ from cluster.text import plural
 _POLL_S = 0.5
 
 _USABILITY_CHECK_S = 10
-"""How long `rotate` waits without progress before it checks whether the key is usable."""
+"""How long `kms rotate` waits without progress before it checks whether the KMS key is usable."""
 
 _STALL_HINT_S = 60
 """How long `rotate` waits without progress before it prints a troubleshooting hint."""
@@ -238,7 +238,7 @@ def _wait_for_rewrap(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
 
 
 def _require_usable(client: Client, name: str) -> None:
-    # Only the list request checks the connection to Vault.
+    # Fetch the list of all KMS keys, because only that request checks the connection to Vault.
     for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:
         if entry.name == name and entry.problem:
             raise Refused("NamedKeyUnusable", f"rewrapping continues once the key can be used: {entry.problem}")

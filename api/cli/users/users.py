@@ -154,7 +154,9 @@ def ls(cluster: SelectedCluster, as_json: bool) -> None:
     for each in found:
         shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
         permissions = "; ".join(each.rights or ()) or "no permissions"
-        permissions = f"stand-in: {permissions}" if is_stand_in(each.name) else permissions if each.keys else "no key"
+        permissions = (
+            f"external identity: {permissions}" if is_stand_in(each.name) else permissions if each.keys else "no key"
+        )
         click.echo(escape_for_terminal(f"{each.name}{shown_name}  {permissions}  {each.arn}".rstrip()))
         if each.quota is not None:
             click.echo(f"  {describe_quota(each.quota)}")

@@ -68,7 +68,9 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
         await trio.to_thread.run_sync(create)
         await trilith("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", name)
         shown = (await trilith("user", "ls")).stdout
-        assert shown.startswith(f"{name}  stand-in: what the directory grants to {dn}; its attached policies  arn:")
+        assert shown.startswith(
+            f"{name}  external identity: what the directory grants to {dn}; its attached policies  arn:"
+        )
 
 
 @pytest.mark.exhaustive
