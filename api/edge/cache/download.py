@@ -95,7 +95,7 @@ class Download:
         self._sources = sources
         self._at, self._stop = span
         self._start = self._resumed_at = self._counted_to = span.start
-        self._held: dict[int, tuple[CachedChunk, int]] = {}  # chunks in use, by the index of their reference
+        self._held: dict[int, tuple[CachedChunk, int]] = {}  # cached chunks in use, by index of the chunk reference
         self._next: Future[BlockReadResult] | None = None
         self._piece: memoryview | None = None
         self._frames: FrameReader | None = None  # decompressor for the current reference
@@ -144,7 +144,8 @@ class Download:
 
     async def _read_renewing_tickets(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
-            # A refusal means that the ticket has expired. ObjectGone may mean that a rewrite has changed the chunks.
+            # A refusal means that the edge's ticket for the chunk has expired. ObjectGone may mean that a background
+            # rewrite has replaced the object's chunks. In both cases, new chunk references are requested.
             with suppress_unavailable("ObjectGone"), suppress(Refused):
                 return await self._read_next_piece()
         try:
@@ -166,7 +167,7 @@ class Download:
         self._at += len(piece)
         new, counters = max(0, self._at - self._counted_to), self._sources.counters
         self._counted_to += new
-        # The last frames may be in memory already.
+        # `first` can equal `stop` if the last compressed frames are already in memory, so it is clamped.
         if chunk_range.cached >> min(chunk_range.first, chunk_range.stop - 1) & 1:
             counters.hit_bytes += new
         else:
@@ -216,7 +217,7 @@ class Download:
         chunk, fills = chunk_range.chunk, self._sources.fills
         reading, self._next = self._next, None
         if not chunk.blocks >> chunk_range.first & 1:
-            # Start this fetch before any read-ahead.
+            # Start fetching the blocks that are needed now before any read-ahead.
             fills.ensure_fill(chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop)
         self._read_ahead()
         for _ in range(_DISK_READ_ATTEMPTS_MAX):
@@ -253,8 +254,8 @@ class Download:
             at += chunk_range.content.stop - chunk_range.content.start
 
     def _maybe_read_nowait(self, chunk_range: _ChunkRange) -> memoryview | None:
-        """Return the cached blocks at the start of a range if they are in the page cache and have fingerprints,
-        otherwise None."""
+        """Return the cached blocks at the start of a range if they are in the page cache and can be verified by their
+        fingerprints (fast in-memory checksums), otherwise None."""
         chunk, fingerprints = chunk_range.chunk, self._known_fingerprints(chunk_range)
         if not fingerprints:
             return None

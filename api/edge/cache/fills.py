@@ -44,8 +44,8 @@ class CacheCounters:
 
 @dataclass(eq=False)
 class _Fill:
-    """One fetch of the blocks [first, stop). `first` advances as blocks arrive, and `progress` is then set and
-    replaced."""
+    """A task that fetches the blocks [first, stop) of a chunk from the origin. As blocks arrive, `first` advances, and
+    the event `progress` is set and replaced with a new event."""
 
     ticket: bytes
     first: int
@@ -88,8 +88,8 @@ class Fills:
             self._start_fill(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 
     def ensure_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
-        """Return the fill that fetches the missing block `first`, and start one for the blocks up to `stop` if there is
-        none.
+        """Return the running fetch (fill) that includes the missing block `first`. If there is none, start a fetch of
+        the blocks up to `stop`.
 
         Returns None if the cache is not writable.
         """
@@ -110,7 +110,7 @@ class Fills:
             await fill.progress.wait()
             error = None if chunk.blocks >> first & 1 else fill.error
             if error is not None and (fill.ticket == ticket or error.code != "InvalidTicket"):
-                # Raises a copy, because each waiter adds its own traceback.
+                # Raise a copy of the fetch's error, because each waiting task adds its own traceback.
                 raise type(error)(error.code, error.message)
         return True
 

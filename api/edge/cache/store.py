@@ -61,7 +61,7 @@ class CacheStore:
 
     @property
     def used_bytes(self) -> int:
-        """The space charged for all cached chunks."""
+        """The disk space that the cached chunks count against the cache's size limit, in bytes."""
         return self._fifo.size
 
     @property

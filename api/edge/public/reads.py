@@ -43,7 +43,8 @@ SERVE_STALE_AFTER_S = 3.0
 """How long a request waits for the origin before it is answered with a stale cached response, if one is allowed."""
 
 _FRESH_S_MAX = DOWNLOAD_TICKET_S // 2
-"""The maximum age of a response that is served as fresh. It leaves half of the ticket's lifetime for the download."""
+"""The maximum age at which a cached response is served as fresh. It is half the lifetime of the response's download
+ticket, which leaves the other half for the download."""
 
 _RANGE_AND_CONDITION_HEADERS = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"
@@ -51,13 +52,14 @@ _PER_REQUEST_HEADERS = ("x-amz-request-id", "x-amz-id-2")
 _HEADERS_KEPT_IN_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
 
 CURRENT_AFTER_POLL_S = 3.0
-"""How long cached responses count as current after the start of the last successful poll.
+"""How long cached responses count as up to date after the start of the last successful poll for evictions.
 
 The origin answers a poll within a second, so this allows for two polls.
 """
 
 _POLL_INTERVAL_MIN_S = 0.1
-"""The minimum interval between two polls, so that the changes of a busy bucket arrive in batches."""
+"""The minimum interval between two polls for cache evictions, so that the changes of a busy bucket arrive in
+batches."""
 
 _RETRY_S = 0.5
 
@@ -92,7 +94,7 @@ class EvictionFollower:
                     self._cached.evict(None)
                 await trio.sleep(_RETRY_S)
                 continue
-            if found.cluster_id != self._cursor.cluster_id:  # a new id means that a restore has rolled back changes
+            if found.cluster_id != self._cursor.cluster_id:  # a new cluster id means that a backup was restored
                 self._cached.evict(None)
             elif found.tags != ():
                 self._cached.evict(found.tags)

@@ -31,8 +31,8 @@ class CachedResponse:
 
 @dataclass(eq=False)
 class PendingRequest:
-    """Records the sets of tags that are evicted while a request to the origin is in progress. None stands for all
-    tags."""
+    """Records which cache tags are evicted while a request to the origin is in progress. Each entry is one set of
+    evicted tags; None stands for all tags."""
 
     evicted: list[frozenset[int] | None] = field(default_factory=list)
 

@@ -47,8 +47,8 @@ class Reply:
         self._is_read = False
 
     async def late_headers(self) -> AsyncGenerator[Headers]:
-        """Yield the headers that the origin sends late in a long-running response. Raises Broken if the connection
-        fails."""
+        """Yield the headers that the origin sends late in a long-running response. Raises ConnectionBroken if the
+        connection fails."""
         assert self._connection is not None
         while self.has_open_head:
             line = await self._connection.receive_line()
@@ -57,7 +57,7 @@ class Reply:
                 yield (_parse_header_line(line),)
 
     async def pieces(self) -> AsyncGenerator[bytes]:
-        """Yield the response body piece by piece. Raises Broken if the connection fails."""
+        """Yield the response body piece by piece. Raises ConnectionBroken if the connection fails."""
         if self.body is not None:
             yield self.body
             return
@@ -84,8 +84,8 @@ class Reply:
         self._is_read = True
 
     async def read(self, bytes_max: int) -> bytes:
-        """Read the entire body, store it in `body` and return it. Raises Broken if it is too long or the connection
-        fails."""
+        """Read the entire body, store it in `body` and return it. Raises ConnectionBroken if it is too long or the
+        connection fails."""
         if self.body is None:
             if self.length is None or self.length > bytes_max:
                 raise ConnectionBroken(
@@ -129,14 +129,14 @@ class Connection:
         return self._stream.is_idle()
 
     async def handshake(self) -> None:
-        """Perform the TLS handshake, if the connection uses TLS. Raises Broken if it fails."""
+        """Perform the TLS handshake, if the connection uses TLS. Raises ConnectionBroken if it fails."""
         with self._track_wait():
             await self._stream.handshake()
 
     async def exchange(self, method: str, message: bytes, upload: Request | None = None) -> Reply:
         """Send a request, followed by the body of `upload` if given, and return the reply.
 
-        Raises Broken if the connection fails, and any error from reading the body of `upload`.
+        Raises ConnectionBroken if the connection fails, and any error from reading the body of `upload`.
         """
         self.has_begun_body = False
         try:
@@ -222,7 +222,8 @@ class Connection:
         return reply
 
     async def receive_line(self) -> bytes:
-        """Receive and return the next header line. Raises Broken if the line is too long or the connection fails."""
+        """Receive and return the next header line. Raises ConnectionBroken if the line is too long or the connection
+        fails."""
         while (end := self.buffer.find(b"\r\n")) < 0:
             if len(self.buffer) > _HEAD_BYTES_MAX:
                 raise ConnectionBroken(f"a header of a response has more than {_HEAD_BYTES_MAX} bytes")
@@ -232,7 +233,7 @@ class Connection:
         return line
 
     async def receive(self, bytes_max: int = BUFFERED_BYTES_MAX) -> bytes:
-        """Receive more bytes from the socket, bypassing `buffer`. Raises Broken if the connection fails or is
+        """Receive more bytes from the socket, bypassing `buffer`. Raises ConnectionBroken if the connection fails or is
         closed."""
         with self._track_wait():
             data = await self._stream.receive_some(bytes_max)
@@ -265,7 +266,7 @@ class Connection:
         self._on_end(self, is_complete and self.has_sent_all and not self.buffer and not self._is_interrupted)
 
     def close(self) -> None:
-        """Close the socket. Tasks that are waiting on it raise Broken."""
+        """Close the socket. Tasks that are waiting on it raise ConnectionBroken."""
         self._stream.close()
 
 

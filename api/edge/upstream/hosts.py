@@ -92,7 +92,7 @@ class OriginHost:
         return None
 
     async def connect(self) -> Connection:
-        """Open a new connection to this host. Raises Broken if that fails or times out."""
+        """Open a new connection to this host. Raises ConnectionBroken if that fails or times out."""
         with trio.move_on_after(HOST_TIMEOUT_S):
             try:
                 stream = connection_from_stream(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
@@ -324,11 +324,12 @@ class Upstream:
     def _check_edge_accepted(self, reply: Reply, request_number: int) -> Reply:
         """Check that the origin treated the request as coming from an edge, and return the reply.
 
-        Raises Unavailable (EdgeRefused) otherwise. A process without edge support omits the body header, and has
-        authorized the request with the edge's address instead of the client's.
+        Raises Unavailable (EdgeRefused) otherwise. An API process without edge support omits the edge protocol's
+        response header `BODY`, and has authorized the request with the edge's address instead of the client's.
         """
         if BODY in reply.fields:
-            if request_number > self._refused_at:  # ignores late replies to requests sent before the refusal
+            # Ignore late replies to requests sent before the origin last refused this edge.
+            if request_number > self._refused_at:
                 self.refusal = ""
             return reply
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":

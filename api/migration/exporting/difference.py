@@ -23,8 +23,8 @@ from api.migration.importing.alignment import (
 from api.migration.importing.listing import CUSTOMER_KEY, NULL, Version, Versions
 
 UNENCRYPTED = "the encryption of objects, as --unencrypted allows"
-"""The report entry for a copy that the target stores unencrypted. The record stores this text, and later runs compare
-it."""
+"""The line in the export's report for a copy that the target stores unencrypted. The export's record of copied versions
+stores this text, and later exports compare it."""
 
 _HEX_ID = re.compile(r"[0-9a-f]{32}")
 
@@ -78,8 +78,8 @@ def compare_key_versions(
 ) -> KeyDifference:
     """Compare the versions of one key in this cluster (`source`) with those at the target.
 
-    `copied` contains the record's entries for the key. `versioned` means that the bucket in this cluster has or had
-    versioning.
+    `copied` contains the key's entries in the record of earlier exports. `versioned` means that the bucket in this
+    cluster has or had versioning.
     """
     withheld = tuple(one for one in source if one.encryption == CUSTOMER_KEY)
     source = tuple(one for one in source if one.encryption != CUSTOMER_KEY)

@@ -56,7 +56,8 @@ class ClusterIdentities(NamedTuple):
 
 
 async def read_identities(site: TargetCluster) -> ClusterIdentities:
-    """Read the users with their secret keys, the restricted KMS keys, and the list of items that the takeover left out.
+    """Read the users with their secret keys, the KMS keys that only some users may use, and the list of items that were
+    not copied when this cluster took over MinIO's data.
 
     Raises Refused (LevelTooLow) if the cluster's feature level is too low, and Unavailable if the metadata cannot be
     read.
@@ -210,7 +211,7 @@ class _IdentityPlanner:
     def _build_restriction_policy(self, name: str, user: UserTable) -> Translation:
         declared, limits = self._declared, Translation()
         groups = [declared.group[group] for group in user.groups or ()]
-        # Old MinIO releases ignore a disabled group.
+        # Deny everything to the members of a disabled group, because old MinIO releases would only ignore the group.
         if any(DISABLED_GROUP in (group.inline or {}) for group in groups):
             return Translation([*DENY_ALL])
         if any(map(is_stand_in, user.groups or ())):

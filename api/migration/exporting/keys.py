@@ -84,7 +84,8 @@ class KeySender:
         """Remove versions that exist only at the target. The oldest is removed first, so that no deleted object
         reappears.
 
-        A version is kept if a takeover or import cannot have copied it, because the target then has the only copy.
+        A version is kept if the earlier migration from the target to this cluster (a takeover or an import) cannot have
+        copied it, because the target then has the only copy.
         """
 
         def attempt(copy: Version, _: bool) -> None:

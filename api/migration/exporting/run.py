@@ -123,10 +123,10 @@ class Export(contextlib.ExitStack):
     """
 
     def __init__(self, cluster: Access, target: Access, options: Options) -> None:
-        """Connect to both stores and open the record.
+        """Connect to both stores, and open the file that records the copied versions.
 
-        Raises Refused (SameStore) if the target is this cluster, Refused (ImportRunning) if another process holds the
-        record, and the errors of both stores.
+        Raises Refused (SameStore) if the target is this cluster, Refused (ImportRunning) if another process has locked
+        that file, and the errors of both stores.
         """
         super().__init__()
         if cluster.endpoint == target.endpoint:
@@ -199,8 +199,8 @@ class Export(contextlib.ExitStack):
     def _read_cluster(self) -> None:
         """Read this cluster's users and the names of the buckets to export.
 
-        Reading the users can switch this process to the system account that owns the cluster, so the record must be
-        opened before this call.
+        Reading the users can switch this process to the system account that owns the cluster, so the file that records
+        the copied versions must be opened before this call.
         """
         self._identities = self._options.identities() if self._options.identities else None
         for name in self._options.buckets:
@@ -260,8 +260,8 @@ class Export(contextlib.ExitStack):
     def _compare_keys(
         self, here: Inventory, kind: TargetKind | None
     ) -> Iterator[tuple[str, KeyDifference, dict[str, str]]]:
-        """Yield each key of either store, with its differences and its entries in the record. `kind` is None if the
-        bucket does not exist at the target yet."""
+        """Yield each key of either store, with its differences and its entries in the record of earlier exports. `kind`
+        is None if the bucket does not exist at the target yet."""
         name = here.bucket
         if here.is_partial or here.hides_versions:
             raise Refused(

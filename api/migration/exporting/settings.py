@@ -66,7 +66,8 @@ class TargetSettings(SettingsCopier):
         self.has_lock = LOCK in self._wanted.documents
         """Whether the bucket has object lock in this cluster."""
         if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (PUBLIC_ACCESS_BLOCK, "requestPayment")}:
-            self._wanted.documents.pop("policy", None)  # an unreadable setting may be blocking a public policy
+            # A setting that could not be read may be what blocks public access.
+            self._wanted.documents.pop("policy", None)
         policy = self._wanted.documents.get("policy", b"").decode()
         self.denies_users = bool(policy) and denies_users(policy, bucket)
         """Whether the bucket policy has a Deny that applies to users, and not only to anonymous requests."""
@@ -116,7 +117,7 @@ class TargetSettings(SettingsCopier):
         """Enable object lock at the target if this cluster's bucket has it. Return whether both buckets now have object
         lock."""
         if self.has_lock and not self._current_value(self._bucket, LOCK):
-            with contextlib.suppress(Refused):  # `copy` reports the refusal later
+            with contextlib.suppress(Refused):  # `copy` later reports that the target refused object lock
                 self.pause_default_retention(always=True)
         return self.has_lock and bool(self._current_value(self._bucket, LOCK))
 

@@ -1,5 +1,5 @@
-"""Determines which objects a takeover did not copy. MinIO has the only copy of these objects, so an export must not
-remove them."""
+"""Determines which objects were not copied when this cluster took over MinIO's data. MinIO has the only copy of these
+objects, so an export must not remove them."""
 
 from contextlib import suppress
 from datetime import datetime
@@ -24,7 +24,8 @@ class TakeoverLosses(NamedTuple):
 
     @classmethod
     def load(cls, config: Config) -> Self:
-        """Load the takeover's losses from the configuration or the report file. Blocks on file I/O."""
+        """Load the list of items that the takeover did not copy from MinIO, from the configuration or the report file.
+        Blocks on file I/O."""
         if not (takeover := config.takeover) or not takeover.losses:
             return cls()
         if takeover.losses <= len(takeover.first_losses):

@@ -68,8 +68,8 @@ class MinioUserSync:
         return [one for one, value in _comparable_states(self._wanted).items() if current.get(one) != value]
 
     def remove_outdated(self) -> None:
-        """Remove the items that differ from MinIO. For a user who exists in this cluster, also remove the access keys
-        that exist only in MinIO."""
+        """Remove from MinIO the users, groups, policies and keys that differ from the plan. For a user who exists in
+        this cluster, also remove the access keys that exist only in MinIO."""
         current, surplus = self._current, self.surplus_items()
         gone = [
             (kind, name) for kind, name in surplus if kind == "key" and current.keys[name].parent in self._wanted.users
@@ -86,7 +86,7 @@ class MinioUserSync:
             for kind, name in surplus
             if (kind, name) not in removed
         )
-        # Old MinIO releases list local users too.
+        # Old MinIO releases also list local users among the external users, so exclude them.
         external = current.external.keys() - {*current.users, *current.groups}
         if count := len(external) + sum(key.is_external for key in current.keys.values()):
             keys = plural(

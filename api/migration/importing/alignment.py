@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from api.migration.importing.listing import Version, Versions
 
 _UNRECORDED_COPY_MARGIN_S = 900
-"""How much newer than its source an unrecorded copy of an unversioned object must be to count as up to date.
+"""The margin in seconds by which a copy of an unversioned object must be newer than its source to count as up to date,
+if the import record does not list the copy.
 
 A copy within this margin is made again, because the source may have changed after the copy in a way that a listing does
 not show. The margin also covers clock skew.

@@ -25,8 +25,8 @@ class SmallObjectBatcher:
         self._bytes = 0
 
     def add_if_batchable(self, versions: Versions) -> bool:
-        """Add a key to the batch if it has a single version that can be read directly from local files (`plain`).
-        Return whether the key was added."""
+        """Add a key to the batch if it has only one version, and that version is small and can be read directly from
+        local files. Return whether the key was added."""
         if len(versions) > 1 or (version := versions[0]).plain is None:
             return False
         self._waiting.append(version)
@@ -43,8 +43,8 @@ class SmallObjectBatcher:
 
 
 def read_as_batch_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> BatchedPut | None:
-    """Read a small (`plain`) version, and return its PUT entry for a batch, with the extra `headers`. Return None if
-    the version must be sent in a separate request."""
+    """Read a small version directly from the source's local files, and return its PUT entry for a batch, with the extra
+    `headers`. Return None if the version must be sent in a separate request."""
     assert version.plain is not None
     assert isinstance(source, DirectClient), "only a DirectClient lists versions that have `plain` set"
     with suppress(OSError):

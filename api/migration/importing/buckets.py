@@ -44,8 +44,8 @@ LOST_IDS_FEATURE = "the ids or dates of versions, which their copies do not have
 
 _SMALL_BYTES_MAX = 128 * 1024
 _INDIVIDUAL_KEYS_LIMIT_MIN = 1000
-"""The number of changed keys up to which a pass compares them individually. In a large bucket, the limit is a tenth of
-the bucket. Above the limit, a full listing is faster."""
+"""The number of changed keys up to which an import pass compares them individually. In a large bucket, the limit is a
+tenth of the bucket. Above the limit, a full listing is faster."""
 
 
 class KeyComparison(NamedTuple):
@@ -124,7 +124,7 @@ def merge_listings(
 
 
 class _BucketResults(NamedTuple):
-    """The counts and report lines that the previous passes have collected for one bucket."""
+    """The counts and report lines that the previous passes of an import have collected for one bucket."""
 
     total: ObjectCounts
     notes: list[str]
@@ -158,12 +158,12 @@ class Import:
     def __post_init__(self) -> None:
         self._settings = SettingsCopier(self.source, self.target, self.record)
         self._results_by_bucket: dict[str, _BucketResults] = {}
-        self._unresolved_keys: set[str] = set()  # keys of the mover's batch that failed or conflict
+        self._unresolved_keys: set[str] = set()  # failed or conflicting keys in the batch that is being moved
         self.completed_passes = 0
-        """The number of completed passes."""
+        """How many times the import has gone through all its buckets."""
 
     def run(self, names: Iterable[str], changed: ChangedKeys | None = None) -> None:
-        """Run one pass over the buckets.
+        """Run one import pass: compare each bucket with its source, and copy what differs.
 
         `changed` lists all changes at the source since the previous pass began. If it is None, all keys are compared.
         Raises the errors for which `is_fatal_for_import` is true.
@@ -195,7 +195,7 @@ class Import:
     def _keys_to_compare(
         self, name: str, known: _BucketResults | None, changed: Mapping[str, str] | None
     ) -> dict[str, AddedVersion | None] | None:
-        """Return the keys that this pass must compare, or None if it must compare the entire bucket."""
+        """Return the keys that this import pass must compare, or None if it must compare the entire bucket."""
         if self.tally is None or known is None or changed is None or get_versioning(self.target, name) is None:
             return None
         return self.tally.pop_keys_to_compare(name, changed, max(_INDIVIDUAL_KEYS_LIMIT_MIN, known.total.source // 10))
@@ -264,7 +264,8 @@ class Import:
         *,
         has_lock: bool,
     ) -> None:
-        """Copy the keys that differ, and add the bucket's count to `findings` and to the report."""
+        """Copy the keys that differ, and add the bucket's object counts to its results (`findings`) and to the
+        report."""
         name, report, total = inventory.bucket, self.report, findings.total
         equal_before, others_before = report.equal, report.copied + report.unequal
         is_spared = inventory.is_empty and self.deletes
@@ -339,8 +340,8 @@ class Import:
         after: str,
         batches: SmallObjectBatcher,
     ) -> None:
-        """Wait for the copies of a batch, and pass the completely copied keys to the mover for removal. The batch
-        starts after the key `after`."""
+        """Wait until a batch of keys is copied, and have `mover` remove the completely copied keys from the source. The
+        batch starts after the key `after`."""
         batches.flush()
         self.workers.wait()
         here = takewhile(
@@ -370,8 +371,8 @@ class Import:
                 self.workers.submit(partial(copier().sync_tags_and_lock, version, copy, tags=tags, lock=lock))
 
     def _compare_with_cluster(self, inventory: Inventory, *, tags: bool = False) -> Iterator[KeyComparison]:
-        """Compare the inventory with a fresh listing of this cluster. Yield the result for each key, and store its
-        counts in the tally."""
+        """Compare the source's listing (`inventory`) with a fresh listing of this cluster. Yield the result for each
+        key, and store the key's version counts for later import passes."""
         name = inventory.bucket
         if inventory.only is None:
             here = list_keys_with_versions(self.target, name, tags=tags)

@@ -34,8 +34,8 @@ A key maps to a version id if its only change is that one new version, and other
 """
 
 KEYS_MAX = 100_000
-"""The maximum number of changed keys to track (about 15 MiB of memory). Beyond that, the affected buckets get a full
-pass."""
+"""The maximum number of changed keys to track (about 15 MiB of memory). Beyond that, the import lists the affected
+buckets completely."""
 
 BACKLOG_MAX = 1000
 """The maximum number of messages that a stream reader may lag behind. MinIO queues a few thousand messages, and drops
@@ -48,7 +48,7 @@ _REORDERING_MAX_S = 1.0
 """The maximum number of seconds by which message timestamps may be out of order."""
 _LINE_BYTES_MAX = 64 * MIB  # a trace line for a listing includes the entire response
 
-# Sorted, as MinIO's signature check requires.
+# The event kinds are sorted, because MinIO's signature check requires sorted query values.
 _KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")
 _EVENTS = "/?" + urlencode([("events", f"s3:{kind}:*") for kind in _KINDS])
 _VERSION_CREATING_EVENTS = ("Put", "Post", "Copy", "CompleteMultipartUpload")
@@ -151,11 +151,12 @@ class MinioChangeTracker:
 
     def take_changes(self) -> tuple[ChangedKeys, float]:
         """Return and clear the changes since the last call. Also return the Unix time up to which the changes are
-        complete, provided that `gap` is empty."""
+        complete, provided that no events were lost (`gap` is empty)."""
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
         if time.time() - complete_s > _SILENCE_TIMEOUT_S:
             self._record_gap("MinIO's event stream is silent or delayed")
-        if len(self._started) > 1 and not self._has_same_servers():  # a lone server's restart closes the streams
+        # A single server's restart closes the streams anyway.
+        if len(self._started) > 1 and not self._has_same_servers():
             self._record_gap("one of MinIO's servers is offline or has restarted")
         with self._lock:
             changed, self._changed, self._count = self._changed, {}, 0

@@ -20,8 +20,8 @@ VERIFIED_HEADER = "x-trilith-verified"
 authentication tags."""
 
 VERIFIED_BY_SHARDS = "by shards"
-"""The value of the `VERIFIED_HEADER` header if each shard matches its hash, but nothing proves that the shards belong
-together. The report counts such copies."""
+"""The value of the `VERIFIED_HEADER` header if each erasure-coded shard of a MinIO object matches its hash, but nothing
+proves that the shards belong together. The import's report counts such copies."""
 
 
 class DirectClient(S3Client, DirectLister):
@@ -43,8 +43,8 @@ class DirectClient(S3Client, DirectLister):
 
     @abstractmethod
     def read_small_content(self, plain: SmallLocalContent) -> bytes:
-        """Return the content of a small version that this source has listed as `plain`. Raises OSError if its files
-        cannot be read."""
+        """Return the content of a small version, given the file locations from its listing entry. Raises OSError if its
+        files cannot be read."""
 
     def allows_every_origin(self) -> bool:
         """Return whether the source allows CORS requests from every origin, even without a CORS rule."""

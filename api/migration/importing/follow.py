@@ -74,8 +74,8 @@ class _ChangeListener:
         self._is_refused = False
 
     def take_changes(self) -> tuple[ChangedKeys | None, float]:
-        """Return the changes that the next pass must compare (None for everything), and the Unix time up to which that
-        pass's result will be valid."""
+        """Return the changed keys that the next import pass must compare (None for all keys), and the Unix time up to
+        which that pass's result will be valid."""
         if self._changes is not None:
             taken = self._changes.take_changes()
             if not self._changes.gap:

@@ -30,8 +30,8 @@ KEY_FILE = "xl.meta"
 _FORMAT_FILE = ".minio.sys/format.json"
 _SEALED_BYTES = 16 * KIB + 16
 _PIECES_MAX = 2048
-"""How many encrypted pieces to keep from the end of an archive, where the file names are. These 32 MiB are enough for
-the keys of one call on 16 drives."""
+"""How many encrypted pieces to keep from the end of the zip archive that MinIO's `inspect-data` call returns, where the
+file names are. These 32 MiB are enough for the keys of one call on 16 drives."""
 
 
 def fetch_keys_on_drives(client: S3Client, bucket: str, prefix: str) -> set[str]:

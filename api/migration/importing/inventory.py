@@ -195,7 +195,8 @@ class Inventory(TemporaryDatabase):
             self._add_hidden_keys(client)
 
     def read_keys(self, client: S3Client, workers: Workers) -> None:
-        """Look up the keys in `only` at the source, in parallel. Raises the errors of the source."""
+        """Look up the keys that were selected at construction (`only`) at the source, in parallel. Raises the errors of
+        the source."""
         keys = self.only or {}
         found = dict(workers.map(lambda stores, key: self._add_key(stores.source, key, keys[key]), keys))
         if keys and not any(found.values()):  # `is_empty` must describe the entire bucket, not just these keys
@@ -258,8 +259,8 @@ class Inventory(TemporaryDatabase):
         return not is_listed(key) and any(is_listed(key[:at]) for at, letter in enumerate(key) if letter == "/")
 
     def _hidden_key_search_prefixes(self) -> Iterator[str]:
-        """Yield prefixes that together cover all keys that may be hidden. Each prefix matches at most
-        `KEYS_PER_CALL_MAX` listed keys."""
+        """Yield prefixes that together cover all keys that MinIO may omit from its listings. Each prefix matches at
+        most `KEYS_PER_CALL_MAX` listed keys."""
         query = "SELECT key FROM keys WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
         waiting = [""]
         while waiting:
@@ -334,7 +335,7 @@ class Inventory(TemporaryDatabase):
                 yield version.key, _to_json_line(version)
 
         with self._locked_connection() as database:
-            # constants.
+            # The SQL is safe, because callers pass only constants as `on_conflict`.
             database.executemany(f"INSERT INTO keys VALUES (?, ?) ON CONFLICT DO {on_conflict}", rows())  # noqa: S608
 
 

@@ -98,8 +98,8 @@ class KeyCopier:
         self._run_with_retries(key, stores, attempt)
 
     def copy_batch(self, versions: Versions, stores: WorkerClients) -> None:
-        """Copy new keys that each have one small (`plain`) version, in a single request. Keys that the batch does not
-        store are copied individually with `copy`."""
+        """Copy new keys that each have one small version in the source's local files, in a single request. Keys that
+        the batch does not store are copied individually with `copy`."""
         bucket, puts, record_ids = self.inventory.bucket, {}, {}
         condition = {} if self.inventory.versioned else {"if-none-match": "*"}
         with _BATCH_READ_LOCK:
@@ -112,7 +112,7 @@ class KeyCopier:
                 ):
                     puts[put.key] = put
                     record_ids[put.key] = copy_record_id(original.version_id, version.etag), source_record_id(version)
-        # Record before writing, in case of a crash.
+        # Add the copies to the import record before writing them, so that they are recognized as copies after a crash.
         self.record.add_all(bucket, [(key, *pair) for key, pair in record_ids.items()])
         stored = send_batch(stores.target, bucket, [*puts.values()])
         for version in versions:
@@ -189,7 +189,8 @@ class KeyCopier:
     def _store_missing_versions(
         self, difference: VersionDifference, here: Versions, copies: Mapping[str, str], stores: WorkerClients
     ) -> Versions:
-        """Store the missing versions, and return the stale copies that were not overwritten in the process."""
+        """Store the missing versions, and return the outdated copies from earlier imports that were not overwritten in
+        the process."""
         bucket, versioned = self.inventory.bucket, self.inventory.versioned
         condition = self._no_event_header | ({} if versioned else _if_unchanged_header(here))
         originals = self._original_attributes_by_version(difference)
@@ -208,9 +209,10 @@ class KeyCopier:
         for version, original in originals.items():
             source, recorded = source_record_id(version), ""
             before = misplaced.get(version.version_id)
-            # Otherwise it is overwritten.
+            # Delete a misplaced copy before writing it again, unless it is a null version that the write overwrites.
             if before and (before.version_id != NULL or has_original_id_and_date(version, before)):
-                with suppress_refused("VersionIdTaken"):  # a trial copy proves that the source still serves the version
+                # Test that the source still serves it before deleting the copy.
+                with suppress_refused("VersionIdTaken"):
                     self._transfer(version, original, condition, stores)
                 self._delete(replace(before, etag=""), stores)
             elif (
@@ -308,7 +310,7 @@ class KeyCopier:
                 raise Corrupt("BadListing", f"the source has version {original}, but omits it from its listing")
             is_replaced = bool(difference.missing) and not self.inventory.versioned
             if is_replaced and version.unreadable:
-                continue  # keep the record entry, which the new copy may share
+                continue  # keep the entry in the import record; the new copy may share it
             if not self.deletes:
                 if not is_replaced:
                     self.report.add_outdated()

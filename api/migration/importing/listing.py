@@ -36,7 +36,8 @@ _METADATA_QUERY = {"metadata": "true"}
 
 
 class SmallLocalContent(msgspec.Struct, frozen=True, array_like=True):
-    """The headers and file locations of a small version that can be copied directly from local files.
+    """The headers and file locations of a small object version that can be copied directly from the source's local
+    files.
 
     The version is stored without compression or encryption, and its ETag is the MD5 of its content. Each entry of
     `spans` consists of a drive, a file on that drive, an offset and a size.
@@ -342,7 +343,7 @@ def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: di
 
 def _parse_listing_xml(raw: bytes) -> ElementTree.Element:
     """Parse one page of a listing with ElementTree. `api.protocols.s3.protocol.xml` would take five times as long, and
-    parsing dominates the time of a pass."""
+    parsing dominates the time that an import needs to compare a bucket."""
     if b"<!DOCTYPE" in raw or b"\0" in raw:  # rejects XML entities, in any encoding
         raise Corrupt("BadListing", "the XML of a listing contains a DOCTYPE or NUL bytes, which are not allowed")
     try:
@@ -362,7 +363,7 @@ def _parse_version_entry(node: ElementTree.Element, namespace: str, decode: Call
         tags = tags and encode_tags(dict(parse_qsl(tags, keep_blank_values=True)))
         mode = f"{namespace}X-Amz-Server-Side-Encryption"
         encryption = CUSTOMER_KEY if metadata.findtext(f"{mode}-Customer-Algorithm") else metadata.findtext(mode) or ""
-        if node.find(f"{namespace}Internal") is not None:  # only MinIO has this element, and lists locks
+        if node.find(f"{namespace}Internal") is not None:  # only MinIO has this element; it also lists object locks
             locked = any("x-amz-object-lock-" in each.tag.lower() for each in metadata)
     return Version(
         decode(key),

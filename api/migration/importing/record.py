@@ -87,7 +87,7 @@ class ImportRecord(LockedDatabase):
         return dict(self.execute(query, bucket, key))
 
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
-        """Return a faster variant of `copies` for one bucket, which must be called with keys in ascending order.
+        """Return a faster variant of `get_copies` for one bucket, which must be called with keys in ascending order.
 
         The returned function reads `SCAN_ROWS` rows at a time, so it may miss rows that are added for later keys during
         the scan.

@@ -109,7 +109,7 @@ class Report:
         self.differences: list[str] = []
 
     def begin_pass(self) -> None:
-        """Reset the counters and lists that each pass computes again."""
+        """Reset the counters and lists that each import pass computes again."""
         self.equal = 0
         self.equal_bytes = 0
         self.unequal = 0
@@ -123,7 +123,7 @@ class Report:
 
     @contextlib.contextmanager
     def restore_on_failure(self) -> Iterator[None]:
-        """Restore the results of the previous pass if the pass inside the `with` block does not finish."""
+        """Restore the results of the previous import pass if the pass inside the `with` block does not finish."""
         before = {name: getattr(self, name) for name in _PER_PASS_ATTRIBUTES}
         try:
             yield

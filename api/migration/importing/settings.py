@@ -112,15 +112,15 @@ class SettingsCopier:
         return describe_unsupported_settings(bucket, self._read_source_settings(bucket))
 
     def choose_versioning(self, bucket: str, source: Versioning, current: Versioning) -> Versioning:
-        """Return the versioning state that the bucket must have after a pass. That is the source's state, unless
-        somebody has set a different state in this cluster."""
+        """Return the versioning state that the bucket must have after it is imported. That is the source's state,
+        unless somebody has set a different state in this cluster."""
         if not source or (current not in ("", source) and not self._is_replaceable(bucket, "versioning", current)):
             return current
         return source
 
     def switch_versioning(self, bucket: str, state: Versioning, *, is_copy: bool) -> None:
-        """Set the versioning state. With `is_copy`, record that the import set this state, so that a later pass may
-        change it."""
+        """Set the bucket's versioning state in this cluster. With `is_copy`, record that the import set this state, so
+        that a later import may change it."""
         set_versioning(self._target, bucket, state)
         if is_copy:
             self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
@@ -271,7 +271,8 @@ class SettingsCopier:
             self._target.send_bytes("PUT", s3_path(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
-                # These may succeed later, once a target, key or user exists.
+                # Remember the refusal, except for settings that may be accepted later, once the notification target,
+                # encryption key or user that they refer to exists.
                 if name not in ("notification", "encryption", "policy"):
                     self._refused[bucket, name] = document, server_reason_of(error)
                 raise
@@ -282,7 +283,7 @@ class SettingsCopier:
                 failed or f"their transitions were left out: {server_reason_of(error)}",
             )
             return self._refused[bucket, name][1]
-        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # in case a policy denies the next read
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may deny reading it back
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_value(bucket, name)))
         return ""
 

@@ -1,4 +1,5 @@
-"""Stores the per-key results of the passes of `--follow`, so that a pass over only a few keys can update the totals."""
+"""Stores the version counts of each key during `import s3 --follow`, so that an import pass that compares only a few
+keys can update the totals."""
 
 from collections.abc import Iterable, Mapping
 
@@ -14,7 +15,8 @@ _decode = msgspec.msgpack.Decoder(ObjectCounts).decode
 
 
 class KeyTally(TemporaryDatabase):
-    """The version counts of each key, and the keys that the next pass must compare again. Thread-safe."""
+    """The version counts of each imported key, and the keys that the next import pass must compare again.
+    Thread-safe."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -39,14 +41,14 @@ class KeyTally(TemporaryDatabase):
         return total
 
     def mark_unresolved(self, bucket: str, key: str) -> None:
-        """Mark a key so that the next pass compares it again."""
+        """Mark a key so that the next import pass compares it again."""
         self.execute("INSERT OR IGNORE INTO unsettled VALUES (?, ?)", bucket, key)
 
     def pop_keys_to_compare(
         self, bucket: str, changed: Mapping[str, str], keys_max: int
     ) -> dict[str, AddedVersion | None] | None:
-        """Return the keys that the next pass must compare, in order: the `changed` keys and the keys marked for another
-        comparison. Return None if there are more than `keys_max`."""
+        """Return the keys that the next import pass must compare, in order: the `changed` keys and the keys marked for
+        another comparison. Return None if there are more than `keys_max`."""
         below = (
             "INSERT OR IGNORE INTO unsettled SELECT bucket, key FROM counts WHERE bucket = ? AND key > ? AND key < ?"
         )

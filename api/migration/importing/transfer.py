@@ -297,7 +297,7 @@ class Transfer:
         )
         if self.original is not None:
             headers |= original_header(self.original)
-            if self.has_lock:  # a write with an `OriginalAttributes` may also set an expired retention
+            if self.has_lock:  # an imported version may be written with an expired retention
                 hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
                 retention = lock_from_headers(response.headers).retention
                 self._has_expired_retention = retention is None and self.retains_by_default
@@ -314,7 +314,8 @@ class Transfer:
             lost.append("checksums that this cluster cannot compute from the bytes")
         if self.retains_by_default and MODE not in headers:
             lost.append("the lack of a retention, because the bucket's default retention applies to later copies")
-        # Record the losses first, or after a crash the copy would count as equal.
+        # Record the features that the copy lacks before writing it. Otherwise, after a crash the copy would count as
+        # equal to its source.
         if lost and self.original and self.original.version_id:
             record_id = lost_features_record_id(copy_record_id(self.original.version_id, self.version.etag))
             self.record.add(self.bucket, self.version.key, [(record_id, "\n".join(lost))])

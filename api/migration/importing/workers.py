@@ -69,7 +69,7 @@ class Workers:
         self._raise_job_error()
 
     def reset(self) -> None:
-        """Wait for the remaining jobs of a failed pass, and clear the stored error."""
+        """Wait for the remaining jobs after a failure, and clear the stored error so that new jobs can run."""
         self._jobs.join()
         self._error = None
 

@@ -218,7 +218,7 @@ def _take_over(
     create: Callable[..., None],
 ) -> None:
     """Run the takeover of MinIO's data in a forked child process. Exits unless the takeover succeeds."""
-    from api.migration.minio.takeover.child import run_in_child_process  # imported late to save memory in other servers
+    from api.migration.minio.takeover.child import run_in_child_process  # imported late: most servers never need it
 
     def take_over() -> None:
         # Set both variables before SQLite is imported, because it reads them only then. Long listings are stored on the
@@ -285,7 +285,7 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
         raise Refused(
             "FolderNotEmpty", f"the folders contain data of a cluster, but none of them has its {FILE_NAME}. {advice}"
         )
-    if "takeover" not in fields:  # check again, because a slow MinIO drive may have been missed earlier
+    if "takeover" not in fields:  # check again for MinIO's data, in case a slow drive was missed
         refuse_minio_data(folders)
     fields.setdefault("limits", settings.initial_limits(len(folders)))
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
@@ -293,7 +293,7 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
-    from api.host.member_dirs import separate_members  # imported late to save memory with a single folder
+    from api.host.member_dirs import separate_members  # imported late: a single folder never needs it
 
     try:
         return separate_members(config, folders)

@@ -48,7 +48,7 @@ class RegistryCallHandlers:
         return Response(200, body=encode(sorted(hosts - {""})))
 
     async def evictions(self, request: Request, message: bytes) -> Response:
-        request.notes.operation = "EdgePoll"  # logged separately: a long poll's duration is mostly waiting
+        request.notes.operation = "EdgePoll"  # separate operation name, because a long poll mostly waits
         found = await self._registry.wait_for_evictions(decode(message, int))
         # The edge may have been removed during the wait.
         await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)

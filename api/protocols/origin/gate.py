@@ -33,8 +33,8 @@ from api.runtime.http.messages import Handler, Request, Response
 from cluster.errors import Refused, TrilithError
 
 _READ_METHODS = frozenset({"GET", "HEAD"})
-"""The HTTP methods that read the metadata anyway. For these, the edge's credential is checked without an extra query,
-both before and after the handler."""
+"""The HTTP methods whose handlers always read the metadata, which refreshes the cached edge credentials. So for these
+methods, the edge's credential is checked without an extra query, both before and after the handler."""
 
 
 class EdgeGate:
@@ -84,7 +84,7 @@ class EdgeGate:
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READ_METHODS:
             await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
-        if forbids_storing(request.headers):  # the edge caches nothing if it gets no tags and references
+        if forbids_storing(request.headers):  # without cache tags and chunk references, the edge caches nothing
             return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))

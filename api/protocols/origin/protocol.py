@@ -34,8 +34,8 @@ CALL = f"{PREFIX}-call"
 """Request header: the name of a call. It marks a request as the edge's own, rather than forwarded from a client."""
 
 CALL_PATH = b"/_edge/"
-"""The prefix of a call's URL path, followed by the call's name. It only serves the logs, and is not a valid bucket
-name."""
+"""The prefix of the URL path of an edge's call to the origin, followed by the call's name. The path only makes logs
+readable; `_edge` is not a valid bucket name."""
 
 BODY = f"{PREFIX}-body"
 """Response header: the kind of body, `references` or `content`. It also confirms that the origin speaks the edge
@@ -54,16 +54,17 @@ MESSAGE_BYTES_MAX = MIB
 """The maximum size of a call's request body, and of an encoded `References` message."""
 
 REFERENCES_MAX = 1024
-"""The maximum number of references in one message.
+"""The maximum number of chunk references in one message.
 
 That many full-size chunks are 8 GiB. Their references need about 170 KB, or 270 KB if the chunks are compressed.
 """
 
 CHUNK_TICKET_S = 600
-"""How long the ticket of a chunk is valid."""
+"""How long a chunk ticket (the signed token that lets an edge fetch blocks of one chunk) is valid."""
 
 DOWNLOAD_TICKET_S = 86400
-"""How long the ticket of a download is valid. A client may pause that long (`limits.send_idle_s`)."""
+"""How long a download ticket (the signed token that lets an edge request the chunk references of one response) is
+valid. A client may pause its download that long (`limits.send_idle_s`)."""
 
 
 class Reference(ChunkRef, frozen=True, array_like=True):

@@ -23,7 +23,8 @@ HEARTBEAT_S = 0.8
 """The time after which the origin answers a long poll for evictions, even if there are none."""
 
 _QUERY_INTERVAL_MIN_S = 0.1
-"""The minimum interval between two eviction queries for one edge, which limits polling while unrelated feeds change."""
+"""The minimum interval between two eviction queries for one edge. It limits the query rate while the change feeds of
+unrelated buckets are busy."""
 
 
 class EdgeRegistry:
@@ -71,8 +72,8 @@ class EdgeRegistry:
             await self._meta.commit(ReportEdge(name, report), deadline=deadline)
 
     async def wait_for_evictions(self, after: int) -> EvictionsFound:
-        """Return the cache tags that edges must evict for changes after a revision. Waits up to `HEARTBEAT_S` if there
-        are none."""
+        """Return the cache tags that edges must evict because of changes after the metadata revision `after`. Waits up
+        to `HEARTBEAT_S` if there are none."""
         until = trio.current_time() + HEARTBEAT_S
         while True:
             found = await self._meta.read(ReadEvictions(after), deadline=trio.current_time() + self._read_s)

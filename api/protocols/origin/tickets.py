@@ -57,7 +57,7 @@ class Tickets:
         self.now = now
 
     def issue(self, edge: str, grant: Grant) -> bytes:
-        """Return a ticket that gives a grant to one edge."""
+        """Return a ticket (a signed token) that gives the read permission `grant` to one edge."""
         encoded = encode(grant)
         return self._sealer.keyed_hash(_text_to_sign(edge, encoded)) + encoded
 

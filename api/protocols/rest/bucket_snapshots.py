@@ -30,8 +30,8 @@ class SnapshotHandlers:
         self._buckets = operations.buckets
 
     def routes(self) -> RouteTable:
-        """Return the routes of these handlers. Every operation that can destroy a preserved version needs the same
-        permission."""
+        """Return the routes of the snapshot handlers. All operations that can destroy a version that a snapshot or the
+        history preserves need the same permission."""
         manage = "trilith:ManageSnapshots"
         return {
             "snapshots": {"GET": (READ_SNAPSHOTS, self.get, ()), "POST": (CREATE_SNAPSHOTS, self.take, ())},

@@ -83,7 +83,8 @@ class BucketHandlers:
         )
         settings = self._access.initial_settings()
         if scheme is not None and self._is_server and await self._buckets.feature_level(request.call):
-            # Not at feature level 0, where members of an old release may refuse settings.
+            # Record that the client chose the redundancy. Skipped at feature level 0, where metadata members of an old
+            # release may refuse bucket settings.
             settings |= {SCHEME_CHOSEN_SETTING: b"1"}
         bucket = await self._buckets.create(request.bucket, request.call, scheme, settings=settings)
         return json_response(201, descriptions.bucket_entry(bucket))
@@ -129,7 +130,7 @@ class BucketHandlers:
         owner = call.principal.name if call.principal.kind == "user" else None
         scope = ("buckets", owner or "")
         found = await self._buckets.list(parse_start_marker(self._cursors, query, scope), limit, call, owner=owner)
-        # After a full page, `next_after` may reveal the name of another owner's bucket.
+        # After a full page, `next_after` may be the name of another owner's bucket, which must not be revealed.
         full = len(found.buckets) == limit
         last = found.buckets[-1].name if found.more and full else found.next_after
         cursor = None if last is None else self._cursors.seal(scope, last)

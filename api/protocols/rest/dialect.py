@@ -62,7 +62,7 @@ from metaraft.protocol.model import VersionSelector
 
 type SignatureAuthenticator = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
 """A function that authenticates a request by its AWS signature. It returns the caller, the request with its verified
-body, and the policy context."""
+body, and the context for evaluating policy conditions."""
 
 _SIGNATURE_ERROR_CODES = (
     "ExpiredToken",

@@ -38,7 +38,8 @@ WAIT_S, WAIT_S_MAX = 20, 50
 _CURSOR = re.compile(r"([0-9a-f]{8}\.[0-9a-f]{1,15})\.([1-9a-f][0-9a-f]{0,14})(?:\.([\w-]+))?")
 
 _PAST_ACTIONS = ("s3:ListBucketVersions", ORIGIN_ACTION)
-"""The actions that allow a caller to read the past changes of a public bucket. Either action is enough."""
+"""The actions that allow a caller to read the earlier entries in the change feed of a public bucket. Either action is
+enough."""
 
 
 class NewFeed(msgspec.Struct, forbid_unknown_fields=True):

@@ -88,7 +88,8 @@ class LifecycleHandlers:
         if found is None:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
         configuration, revision, scan = found
-        # `rows` can lag, because a scan step adds its rows only with its last command.
+        # The row count of the lifecycle scan can lag behind the other counters, because a scan step updates it only
+        # with its last command.
         examined = max(scan.rows, scan.expired + scan.moved)
         last = LastScan(iso_time(scan.began_ms), scan.cursor is None, examined, scan.expired, scan.skipped, scan.moved)
         return json_response(200, BucketLifecycle(configuration, revision, last))

@@ -17,7 +17,8 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import VersionSelector
 
 _KEY_END = "\0"
-"""The separator between the key and the revision or upload id in a marker. Neither part can contain it."""
+"""The separator between the object key and the revision or upload id in a pagination marker. Neither part can contain
+it."""
 
 
 @dataclass(frozen=True, slots=True)

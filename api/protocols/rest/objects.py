@@ -172,7 +172,7 @@ class ObjectHandlers:
         return Response(status, tuple(fields), stream=content, length=length)
 
     async def _unlock(self, request: RestRequest, found: ObjectFound) -> UnlockedVersion:
-        """Unlock an encrypted object as far as the request needs.
+        """Obtain the decryption key of an encrypted object, if the request needs it.
 
         A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
         """

@@ -126,7 +126,7 @@ class TransactionHandler:
                 )
         expected = expected_digests(request.headers)
         body = await read_small_body(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
-        # The HTTP deadline was extended if reading the body waited for memory.
+        # Use the HTTP request's deadline, which was extended if reading the body had to wait for memory.
         request.call.deadline = max(request.call.deadline, request.http.deadline)
         if expected.values:
             digester = Digester(expected.values)

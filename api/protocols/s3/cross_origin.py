@@ -76,7 +76,7 @@ class CorsHandlers:
         rules = await self._read_rules(bucket, call)
         if not rules:
             return ()
-        # S3 honours this header outside preflights too; browsers do not send it.
+        # S3 honours Access-Control-Request-Method even outside preflight requests, where browsers do not send it.
         method = request.headers.get(_METHOD, request.method)
         return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
 

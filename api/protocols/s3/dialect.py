@@ -252,7 +252,7 @@ class S3Dialect:
                 await self._components.authorizer.hide_missing_object(error, bucket, key, call, context)
             raise
         if not call.authorization.confirmed:
-            # Any metadata read confirms that the cached access rules were current.
+            # This metadata read is made only to confirm that the cached access rules were current.
             await self._components.buckets.count_writable_disks(call)
         return response
 
@@ -362,7 +362,8 @@ def _without_hoisted_conditions(query: Mapping[str, str], headers: Mapping[str, 
 
 
 def _honours_revision_header(operation: Operation, request: Request) -> bool:
-    """Return whether the `REVISION` header is honoured for this request.
+    """Return whether the header `x-trilith-revision`, which selects a version by its revision, is honoured for this
+    request.
 
     It is honoured only in a HeadObject with an Authorization header, so that it cannot redirect a presigned URL or a
     cached response to another version.

@@ -108,7 +108,7 @@ class ShareLinkHandler:
         sent = replace(
             visit, path=path.encode(), query=urlencode(query).encode(), headers=headers, body=NO_BODY, length=0
         )
-        # So policies that restrict presigned URLs also apply to links.
+        # Treat the share link as a presigned URL, so that policies that restrict presigned URLs also apply to it.
         signature = Signature(IN_QUERY, ALGORITHM, link.created_s)
         return await self._s3.respond(sent, sender=AuthenticatedRequest(owner, InMemoryPayload(b""), sent, signature))
 

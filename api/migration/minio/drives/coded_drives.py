@@ -47,7 +47,7 @@ class ErasureCodedDrives:
     def list_top_folders(self) -> dict[str, bool]:
         """Return the top-level folders, each mapped to False if it is only a leftover of a deleted bucket. Raises
         Corrupt (Unreadable) if too many drives cannot be listed."""
-        # True from any erasure set wins.
+        # A folder counts as a bucket if it is a bucket in any erasure set, because True sorts last.
         return dict(sorted(folder for one in self._sets for folder in one.list_top_folders()))
 
     def read_key(self, bucket: str, name: str) -> StoredKey:

@@ -109,7 +109,7 @@ def derive_subkey(key: bytes, purpose: bytes) -> bytes:
 def unseal(key: bytes, purpose: bytes, sealed: bytes) -> bytes:
     """Decrypt a small value with the subkey that is derived from `key` for `purpose`."""
     if not sealed:
-        raise ValueError("an encrypted key or value is missing from the metadata")
+        raise ValueError("a sealed (encrypted) object key, ETag or checksum is missing from MinIO's metadata")
     return b"".join(decrypt(derive_subkey(key, purpose), [sealed]))
 
 

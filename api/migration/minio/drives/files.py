@@ -123,12 +123,12 @@ def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]])
 def hash_file_metadata(folders: Iterable[Path]) -> int:
     """Return a hash of the names, sizes and times of all of MinIO's files, to detect changes.
 
-    No file is opened, so this takes a fraction of the time of a survey. The hash is valid only in this process. It
-    differs on every call if a folder cannot be listed.
+    No file is opened, so this is much faster than reading the objects' metadata. The hash is valid only in this
+    process. It differs on every call if a folder cannot be listed.
     """
     total = 0
     for top in folders:
-        of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"  # skipped, because a move rewrites `format.json*` itself
+        of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"  # skipped: the takeover itself rewrites `format.json*`
         stack: list[Iterator[os.DirEntry[str]]] = [
             (one for one in _scan_directory(top) if one.name not in _IGNORED_TOP_FOLDERS)
         ]
@@ -167,7 +167,7 @@ def sort_unique_names(names: Iterator[str]) -> Iterator[str]:
 
 def _sort_unique_in_temp_file(names: Iterator[str]) -> Iterator[str]:
     try:
-        # An empty name is a temporary file.
+        # An empty database name makes SQLite use a temporary file.
         with contextlib.closing(sqlite3.connect("", check_same_thread=False)) as database:
             database.executescript("PRAGMA journal_mode = OFF; PRAGMA cache_size = -512; CREATE TABLE names (name)")
             database.executemany("INSERT INTO names VALUES (?)", ((os.fsencode(name),) for name in names))

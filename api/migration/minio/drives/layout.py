@@ -18,8 +18,8 @@ FORMAT_FILE = f"{MINIO_SYSTEM_FOLDER}/format.json"
 
 CLOSED_FORMAT_CONTENT = b'{"version": "moved to Trilith", "format": "none"}\n'
 ORIGINAL_FORMAT_FILE = f"{FORMAT_FILE}.minio"
-"""The backup of MinIO's `format.json`. A move keeps the original content here, and overwrites `FORMAT_FILE` with
-`CLOSED_FORMAT_CONTENT`."""
+"""The backup of MinIO's `format.json`. A takeover that moves MinIO's data keeps the original content here, and
+overwrites `FORMAT_FILE` with `CLOSED_FORMAT_CONTENT` to lock MinIO out."""
 
 _HEALING_FILE = f"{MINIO_SYSTEM_FOLDER}/buckets/.healing.bin"
 _KNOWN_FORMATS = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}

@@ -43,8 +43,8 @@ def _locate_small_content(found: MinioObject) -> SmallLocalContent | None:
 
 
 class ListingCache(TemporaryDatabase):
-    """The versions that a survey has found in each bucket, kept in a temporary file so that the import does not have to
-    walk the drives again."""
+    """The versions that the initial scan of MinIO's drives found in each bucket, kept in a temporary file so that the
+    import does not have to walk the drives again."""
 
     def __init__(self) -> None:
         super().__init__("CREATE TABLE pages (bucket TEXT, number, versions, PRIMARY KEY (bucket, number))")

@@ -62,8 +62,8 @@ class FsLayoutDrive:
         self._drive = Drive(folder)
 
     def list_top_folders(self) -> dict[str, bool]:
-        """Return the top-level folders, all mapped to True because this layout has no leftovers. Raises Corrupt
-        (Unreadable) if the drive cannot be listed."""
+        """Return the top-level folders, all mapped to True (a real bucket), because this layout never has leftover
+        folders of deleted buckets. Raises Corrupt (Unreadable) if the drive cannot be listed."""
         try:
             return {entry.name: True for entry in self._drive.list_entries("") if not entry.is_file()}
         except OSError as error:

@@ -25,12 +25,12 @@ from cluster.errors import UNDECODABLE, Corrupt
 from cluster.local.takeover import JOURNAL_FILE
 
 _MINIO_REREAD_WAIT_S = 2.0
-"""How long to wait for a running MinIO to notice that its drives are closed. MinIO rereads `format.json` after one
-second."""
+"""How long to wait for a running MinIO to notice that it is locked out of its drives by a replaced `format.json`. MinIO
+rereads that file after one second."""
 
 
 class MoveJournal(msgspec.Struct, frozen=True):
-    """The progress of a move, as stored on each of MinIO's drives.
+    """The progress of moving MinIO's data into Trilith, as stored on each of MinIO's drives.
 
     `files` and `trees` are the files and folders that are currently being removed, relative to each drive. `versions`
     and `bytes` count what has been moved, including the current batch. `lost` counts the moved versions by the feature
@@ -45,8 +45,8 @@ class MoveJournal(msgspec.Struct, frozen=True):
 
 
 def is_closed_to_minio(drive: Path) -> bool:
-    """Return whether a move has replaced the drive's `format.json`, so that MinIO rejects the drive. Raises OSError if
-    the file cannot be read."""
+    """Return whether a takeover has replaced the drive's `format.json`, so that MinIO rejects the drive. Raises OSError
+    if the file cannot be read."""
     return (drive / FORMAT_FILE).read_bytes() == CLOSED_FORMAT_CONTENT
 
 
@@ -101,8 +101,8 @@ def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
     if damaged and not journals:
         advice = "To continue, replace its content with {}; the keys of the last batch may then be reported as lost"
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
-    # Repeat the removals only if all drives are still closed to MinIO. Otherwise MinIO may have written the same keys
-    # again.
+    # Repeat the removals only if MinIO is still locked out of all drives. Otherwise MinIO may have written the same
+    # keys again.
     if all(is_closed_to_minio(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
         for journal in {one.versions: one for one in journals if one.files}.values():
             _remove_journal_paths(drives, journal)
@@ -146,8 +146,8 @@ def buckets_with_files(layout: Layout, buckets: Sequence[str]) -> list[str]:
 
 
 def remove_empty_buckets(drives: Sequence[Path], buckets: Iterable[str]) -> None:
-    """Remove the empty folders of these buckets from the drives. Call this only after the move is recorded as finished,
-    because until then the folders define which buckets exist."""
+    """Remove the empty folders of these buckets from MinIO's drives. Call this only after moving MinIO's data is
+    recorded as finished, because until then the folders define which buckets exist."""
     for folder in (drive / bucket for bucket in buckets for drive in drives):
         for below, _, _ in os.walk(folder, topdown=False):
             with contextlib.suppress(OSError):

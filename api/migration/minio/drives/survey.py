@@ -111,8 +111,8 @@ class Survey:
         return f"{self._sum % 2**128:032x}"
 
     def add_to_fingerprint(self, *values: object) -> None:
-        """Add values to the fingerprint. Clusters store the fingerprint, so the values must have the same form in every
-        release."""
+        """Add values to the fingerprint (the hash that detects changes of MinIO's data). Clusters store the
+        fingerprint, so the values must have the same form in every release."""
         self._sum += int.from_bytes(blake3(ascii(values).encode()).digest(16))
 
 
@@ -144,7 +144,8 @@ def survey_volume(
         for what, reason in (*plan.losses.items(), *_find_risky_sign_in_settings(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
-        if not any(key.of_root for key in plan.keys.values()):  # no key confirms that MINIO_ROOT_USER is correct
+        # No access key belongs to MINIO_ROOT_USER, so it may be wrong.
+        if not any(key.of_root for key in plan.keys.values()):
             for name, parent in plan.owners_of_orphaned_keys.items():
                 remedy = (
                     "if that is MinIO's current root user, correct MINIO_ROOT_USER; "
@@ -155,7 +156,8 @@ def survey_volume(
 
 
 def compute_fingerprint(volume: Volume) -> str:
-    """Return the fingerprint of all data on MinIO's drives.
+    """Return a hash of the versions, settings and users on MinIO's drives, which changes whenever a client changes any
+    of them.
 
     Raises Refused (CannotRead) if this process may not read the files, and Corrupt (Unreadable) if too many drives
     cannot be listed.

@@ -42,11 +42,11 @@ def import_surveyed_volume(
     root: str | None,
     before_objects: Callable[[ReportedItems], None] = lambda _: None,
 ) -> VolumeImportResult:
-    """Import the buckets that a survey has found. Calling it again resumes an interrupted import. The outcome is also
-    added to `report`.
+    """Import the buckets that the scan of MinIO's drives (`found`) lists. Calling it again resumes an interrupted
+    import. The outcome is also added to `report`.
 
     `root` is passed to `plan_users` as `default_root`, or is None to skip the users. `before_objects` is called with
-    the losses that are known before the first object is copied.
+    the items that are known not to be importable before the first object is copied.
 
     Raises errors that are not specific to one object or user: the cluster is unavailable or full, or MinIO's files may
     not be read.

@@ -134,7 +134,8 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
     def record_owner(folder: Path) -> None:
         folder = folder if os.path.exists(folder) else outer_folder(folder)
         owner = owner_to_switch_to(folder)
-        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # skip a new, public volume
+        # Skip an empty, world-writable volume.
+        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):
             owners[folder] = owner.st_uid
 
     for access in [DriveAccess().start(partial(record_owner, one)) for one in folders if os.geteuid() == 0]:

@@ -86,7 +86,7 @@ def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
 
 def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:
     """Enable default encryption on the existing buckets too, as MINIO_KMS_AUTO_ENCRYPTION does in MinIO."""
-    from api.client.listings import list_buckets  # imported late to save memory in other servers
+    from api.client.listings import list_buckets  # imported late: most servers never need it
     from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 
     with Client(local_root_access(config, endpoints.object)) as client:

@@ -13,7 +13,7 @@ from cluster.errors import TrilithError
 
 
 class TakeoverFindings(NamedTuple):
-    """What a takeover has found on MinIO's drives.
+    """What was read from MinIO's drives before Trilith takes over their data.
 
     `stored` contains the settings made with `mc admin config`, as variables. `settings` and `targets` are derived from
     `stored` and from MinIO's environment variables.
@@ -26,8 +26,8 @@ class TakeoverFindings(NamedTuple):
 
 
 def examine_volume(volume: Volume, listings: ListingCache | None = None) -> TakeoverFindings:
-    """Survey MinIO's drives and read its configuration. Raises the errors of `survey_volume`, and Refused (BadConfig)
-    if a setting has an invalid value."""
+    """Scan the objects on MinIO's drives, and read MinIO's configuration. Raises the errors of `survey_volume`, and
+    Refused (BadConfig) if a setting has an invalid value."""
     found, stored = survey_volume(volume, listings=listings), {}
     try:
         stored = volume.read_config()

@@ -30,8 +30,8 @@ from cluster.text import human_bytes
 STOP_MINIO_ADVICE = "Stop MinIO, and start Trilith again"
 
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
-"""The size limits of the first batch and of later batches. The first batch is small, so that a file system that frees
-no space is detected early."""
+"""The size limits of the first batch and of later batches of objects that are moved from MinIO. The first batch is
+small, so that a file system that frees no space is detected early."""
 
 _VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
 """The metadata overhead that is added to each version's size, and the maximum number of versions in a batch, which
@@ -147,7 +147,7 @@ class MinioKeyRemover(SourceRemover):
         if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_capacity_bytes():
             return
         until = time.monotonic() + _SPACE_RELEASE_TIMEOUT_S
-        # A low bar, because the content may have been compressed.
+        # Require only a twentieth of the removed size to be freed, because MinIO may have compressed the content.
         while self._total_free_bytes() - free_before < size // 20:
             if time.monotonic() > until:
                 raise Refused(
@@ -169,8 +169,8 @@ def _version_identity(version: Version) -> object:
 def require_minio_stopped(drives: Sequence[Path]) -> None:
     """Check that no MinIO is running on the drives, and raise Refused (MinioChanged) if one is detected.
 
-    Processes in other containers are not visible. Closing the drives stops such a MinIO from serving, and the releases
-    with the `fs` layout hold a file lock that this check detects.
+    Processes in other containers are not visible. Replacing `format.json` on the drives stops such a MinIO from
+    serving, and the releases with the `fs` layout hold a file lock that this check detects.
     """
     with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # locks may be unsupported
         try:

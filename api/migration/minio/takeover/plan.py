@@ -130,8 +130,8 @@ class TakeoverPlan:
 
     @cached_property
     def limits(self) -> Limits:
-        """The limits of the new cluster. A move uses the small free space reserve of a single-folder server if the
-        usual reserve would take most of the free space."""
+        """The limits of the new cluster. If MinIO's data is moved and the usual free space reserve would take most of
+        the free space, the small reserve of a single-folder server is used."""
         usual = initial_limits(len(self.folders))
         is_tight = self.moves and any(2 * one.reserve > one.free for one in self.space_by_file_system(usual))
         return initial_limits(1) if is_tight else usual
@@ -272,8 +272,8 @@ def describe_losses(losses: ReportedItems) -> str:
 
 
 def require_losses_accepted(losses: ReportedItems, *, is_moved: bool = False) -> None:
-    """Check that the user has accepted the losses. Raises Refused (WouldLoseData) unless TRILITH_ACCEPT_LOSSES is at
-    least their number."""
+    """Check that the user has accepted that some of MinIO's items cannot be imported. Raises Refused (WouldLoseData)
+    unless TRILITH_ACCEPT_LOSSES is at least their number."""
     given = os.environ.get(ACCEPT_LOSSES_VARIABLE, "")
     if losses.count > (int(given) if given.isdecimal() else 0):
         state = (

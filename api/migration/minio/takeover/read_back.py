@@ -1,9 +1,9 @@
-"""Verifies that copies are safely stored before a move removes their originals.
+"""Verifies that copies are safely stored in Trilith before a takeover removes their originals from MinIO's drives.
 
-A write is acknowledged once a majority of its replicas is stored, and no steward runs during a takeover. So this module
-creates the missing replicas and fragments itself. Then each chunk daemon reads its files from the drive, bypassing the
-page cache, and verifies them against their ids. The content of small versions is stored in the metadata, so the members
-and mirrors must be up to date too.
+A write is acknowledged once a majority of its replicas is stored, and the steward, which would repair the rest, does
+not run during a takeover. So this module creates the missing replicas and fragments itself. Then each chunk daemon
+reads its files from the drive, bypassing the page cache, and verifies them against their ids. The content of small
+versions is stored in the metadata, so the metadata members and their mirrors must be up to date too.
 """
 
 from collections.abc import Iterator, Sequence

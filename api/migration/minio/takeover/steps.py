@@ -100,7 +100,7 @@ from cluster.local.takeover import (
 from cluster.ports import join_listen
 from cluster.text import human_bytes, plural, plural_with_commas
 
-_NAMES_MAX = 5  # the number of lost items that the configuration stores for `trilith status`
+_NAMES_MAX = 5  # how many non-imported items are stored for `trilith status`
 _PROGRESS_INTERVAL_S = 10.0
 _RETRIES, _RETRY_S = 5, 10.0  # the pause is longer than a leader election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
@@ -234,8 +234,8 @@ class Takeover:
         verify_copies_are_redundant(load(folders.base / FILE_NAME), bucket, keys, working)
 
     def _require_unchanged(self, state: TakeoverConfig) -> None:
-        """Check that MinIO has not changed its data since the survey and is not running. Raises Refused (MinioChanged)
-        otherwise."""
+        """Check that MinIO has not changed its data since the takeover scanned it, and is not running. Raises Refused
+        (MinioChanged) otherwise."""
         print_message("checking that MinIO's data has not changed during the takeover")
         if hash_file_metadata(self.minio_folders) != self._file_metadata_hash:
             self._require_same_fingerprint(compute_fingerprint(Volume(self.minio_folders, self.variables)), state)
@@ -309,8 +309,8 @@ class Takeover:
         return outcome
 
     def _require_consent_before_move(self, losses: ReportedItems) -> None:
-        """Check that the user has accepted all known losses before a move removes anything. Raises Refused
-        (WouldLoseData) otherwise."""
+        """Check that the user has accepted all items that are known not to be importable, before any of MinIO's files
+        is removed. Raises Refused (WouldLoseData) otherwise."""
         if self._move and self._move.journal is None and losses.count > self._survey.losses.count:
             _print_sections(describe_losses(losses))
             require_losses_accepted(losses)

@@ -34,8 +34,8 @@ _FORM_HEADERS = {"content-type": "application/x-www-form-urlencoded"}
 
 
 class UserImporter:
-    """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are added to the plan's
-    losses."""
+    """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are recorded in the plan
+    as not imported (`losses`)."""
 
     def __init__(self, plan: UserPlan, access: Access, operator: Access) -> None:
         self._plan, self._export, self._access = plan, plan.export, access
@@ -246,8 +246,8 @@ class UserImporter:
             raise Refused("NoSuchPolicy", "the policy was not imported")
 
     def _create_access_key(self, name: str, key: PlannedKey) -> None:
-        # An earlier release restricted such a root key with the policy of a user that has another IAM path. That user
-        # keeps its policy, and does not become an administrator.
+        # An earlier release imported such a key of MinIO's root user as a restricted user with a different IAM path.
+        # That user keeps its policy, and does not become an administrator.
         if key.of_root and self._ensure_user(name, ROOT_KEYS_PATH):
             self._call_iam_action("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR_POLICY_ARN)
         if name not in self._list_access_keys(key.user):

@@ -75,13 +75,13 @@ class UserPlan:
     def __init__(self, export: IamExport, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
         export, self.notes, left_out = select_effective_records(export, uses_ldap=uses_ldap)
         self.export, self._root_user, self._now = export, root_user, now
-        # The policies affected by each difference from MinIO.
+        # Maps each difference between MinIO's and Trilith's policy evaluation to the policies that it affects.
         self._policies_by_difference = defaultdict[str, list[str]](list)
         self.policies: dict[str, str] = {}
         self.built_in = _BUILT_IN_POLICY_ACTIONS.keys() - export.policies.keys() - self._unreadable_names("policy ")
         self.keys: dict[str, PlannedKey] = {}
         self.losses = {**export.unreadable, **left_out}
-        # The owner of each key that is skipped as belonging to an old root.
+        # The owner of each access key that is skipped because it seems to belong to a previous root user.
         self.owners_of_orphaned_keys: dict[str, str] = {}
         self.stand_ins = plan_ldap_identities(export)
         self.token_policies: dict[str, tuple[str, ...]] = {}  # the policies in each OpenID Connect user's token
@@ -116,8 +116,8 @@ class UserPlan:
 
     @contextlib.contextmanager
     def record_refusal_as_loss(self, what: str) -> Iterator[None]:
-        """Catch a refusal and add it to `losses` under the name `what`. A refusal of the caller's own credentials is
-        raised."""
+        """Catch a refusal, and record the item `what` as not imported in `losses`. A refusal of the caller's own
+        credentials is raised."""
         try:
             yield
         except Refused as error:
@@ -138,7 +138,7 @@ class UserPlan:
         return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
 
     def withhold_access_keys(self, users: Iterable[str], why: str) -> None:
-        """Remove the access keys of these users from the plan, and report them as losses."""
+        """Remove the access keys of these users from the plan, and report them as not imported."""
         names = {*users}
         for access_key in [access_key for access_key, key in self.keys.items() if key.user in names]:
             with self.record_refusal_as_loss(f"key {access_key}"):

@@ -78,7 +78,8 @@ async def _authorize(
 
 
 async def _granted_by_external_key(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
-    """Return the policies that an access key of an external user may grant beyond the caller's own permissions.
+    """Return the policies that an access key of an external (LDAP or OpenID Connect) user may grant beyond the caller's
+    own permissions.
 
     The result is empty if the caller is that user and has no key policy or session policy. Otherwise it is all
     permissions, because the user's groups may have any policy.
@@ -91,8 +92,8 @@ async def _granted_by_external_key(request: IamRequest, stand_in: Entity) -> Seq
 async def _access_key_exists(request: IamRequest, access_key: str) -> bool:
     """Return whether any user has this access key.
 
-    If no user has it, the caller still commits its command. The command then reports the missing key, unless it is a
-    retry of the command that deleted the key.
+    If no user has the key, the handler still commits its metadata command. That command then reports the missing key,
+    unless it is a retry of the command that deleted the key.
     """
     with suppress_refused("NoSuchAccessKey"):
         await request.read_for_decision(GetIdentity(access_key))

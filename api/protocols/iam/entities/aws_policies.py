@@ -88,8 +88,8 @@ DOCUMENTS: dict[str, tuple[str, str]] = MINIO_POLICIES | {
 
 
 def overrides_built_in(name: str) -> bool:
-    """Return whether an account's policy with this name takes precedence over the built-in policy in commands, as in
-    MinIO."""
+    """Return whether an account's own policy with this name takes precedence over the built-in policy of the same name
+    when a command refers to a policy by name, as in MinIO."""
     return name.lower() in map(str.lower, MINIO_POLICIES)
 
 

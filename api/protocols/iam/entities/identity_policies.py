@@ -37,7 +37,7 @@ async def put_inline_policy(kind: EntityKind, request: IamRequest) -> None:
     policy = await request.policy_parameter("PolicyDocument")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        # A policy that denies everything cannot unblock any action, whichever policy it replaces.
+        # Storing a policy that denies everything cannot grant a permission, whichever policy it replaces.
         return [
             policy,
             *(() if policy.text == DISABLING_POLICY else await _granted_by_removing_policy(request, entity, name)),
@@ -160,7 +160,7 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
     async def granted_policies(found: EntityFound) -> Sequence[Policy]:
         if found.boundary is None:
             return []
-        # `*` does not cover the cluster administration actions.
+        # The action pattern `*` does not cover cluster administration, so the entity's own policies are added.
         return [ALLOW_ALL_POLICY, *await request.services.authorizer.policies_of(entity, request.call)]
 
     await request.authorize(entity, granted_policies)

@@ -110,7 +110,7 @@ async def list_entities_for_policy(request: IamRequest) -> str:
     except Refused as error:
         if error.code != "NoSuchEntity" or policy.account != AWS_ACCOUNT or policy.name not in DOCUMENTS:
             raise
-        # A built-in policy that was never attached.
+        # The policy is built in and was never attached, so all lists are empty.
         return "".join(member_list(f"Policy{kind}s", []) for kind in _KINDS) + pagination_elements(None)
     used = {
         "User": [(one.name, one.canonical_id) for one in found.users if one.account == request.account],

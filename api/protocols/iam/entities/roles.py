@@ -43,7 +43,8 @@ async def create_role(request: IamRequest) -> str:
 
 
 async def _bind_trust_policy(request: IamRequest, policy: Policy) -> str:
-    """Return a trust policy in its stored form, in which each principal is bound to the entity that has that name now.
+    """Return a role's trust policy in its stored form, in which each principal name is tied to the user or role that
+    currently has that name.
 
     Authorize the request first, because an error from this function reveals which principals exist.
     """

@@ -131,7 +131,8 @@ async def delete_user_with_keys(request: IamRequest) -> None:
     entity = request.entity_parameter("user")
 
     async def find_resource() -> Resource:
-        await request.read_for_decision(GetEntity(entity))  # checks the account, which RemoveUser does not
+        # Verifies the user's account, which RemoveUser does not check.
+        await request.read_for_decision(GetEntity(entity))
         return await request.read_resource(entity)
 
     await request.authorize_resource(find_resource)

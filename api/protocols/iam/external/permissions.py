@@ -18,11 +18,11 @@ from metaraft.protocol.iam.rates import Rates
 
 @dataclass(slots=True)
 class PermissionCollector:
-    """Collects the policies and condition keys (`facts`) of an external user.
+    """Collects the policies and the condition key values (`facts`) of an LDAP or OpenID Connect user.
 
-    The policies are read from `account`, which is the root account. `subjects` identifies the entities that the result
-    depends on. `unknown` lists the condition keys whose values are not available. The methods raise Unavailable if the
-    metadata cannot be read.
+    The policies are read from `account`, which is the root account. `subjects` identifies the IAM entities whose
+    changes invalidate the collected permissions. `unknown` lists the condition keys whose values are not available. The
+    methods raise Unavailable if the metadata cannot be read.
     """
 
     meta: Metadata

@@ -106,7 +106,7 @@ async def _claimed_policies(permissions: PermissionCollector, claim: str, claims
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
     own = await permissions.list_names("policy")
-    hidden = {name.lower() for name in own}  # IAM ignores case, so readonly would resolve to ReadOnly
+    hidden = {name.lower() for name in own}  # IAM ignores case, so an own policy ReadOnly hides built-in readonly
     known = {name.strip() for name in text.split(",")} & {
         *own,
         *(one for one in MINIO_POLICIES if one.lower() not in hidden),

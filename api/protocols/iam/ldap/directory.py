@@ -150,8 +150,8 @@ class Directory:
         raise Refused("AccessDenied", f"another user in the LDAP directory has the same value of {ldap.name_attribute}")
 
     def _read_entry(self, dn: str, bases: Iterable[str], url: str) -> tuple[str, list[str]]:
-        """Return the DN and the name attribute's values of an entry. Both are empty unless the entry exists below a
-        base."""
+        """Return the DN of an LDAP entry and the values of its name attribute. Both are empty unless the entry exists
+        below one of the search `bases`."""
         attribute = self._ldap.name_attribute
         if (
             "=" in dn

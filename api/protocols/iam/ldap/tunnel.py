@@ -61,7 +61,7 @@ def _start_tls(plain: socket.socket) -> None:
 def _relay(listener: socket.socket, remote: socket.socket, timeout_s: float) -> None:
     with suppress(OSError), listener.accept()[0] as local:
         local.settimeout(timeout_s)
-        remote.setblocking(False)  # a session ticket would block recv; requests are too small to block send
+        remote.setblocking(False)  # a TLS session ticket would block recv; requests are too small to block send
         poll, ways = select.poll(), {local.fileno(): (local, remote), remote.fileno(): (remote, local)}
         for descriptor in ways:
             poll.register(descriptor, select.POLLIN)

@@ -43,7 +43,7 @@ The two have separate limiters because unauthenticated clients can cause sign-in
 _SIGN_IN_TIMEOUT_S = 4 * SERVER_TIMEOUT_S
 _LOOKUP_TIMEOUT_S = 2.0  # how long a request waits for a lookup; a late result is used by later requests
 _RETRY_S = 15.0  # interval between lookups of a user until the first lookup succeeds
-_WATCHED_GROUPS_MAX = 32  # for groups beyond this limit, a new stand-in applies when the keyring's cache expires
+_WATCHED_GROUPS_MAX = 32  # groups per user whose IAM placeholders are watched; others apply after the key cache expires
 _UNAVAILABLE_MESSAGE = "the LDAP directory is unavailable; see the event ldap_unavailable in the log for the reason"
 _DEFAULT_DURATION_S = 3600
 
@@ -100,7 +100,7 @@ class LdapUsers:
                 )
         except trio.TooSlowError:
             raise directory_unavailable_error("the LDAP directory did not respond in time") from None
-        except Unavailable as error:  # hides server and file names from unauthenticated callers
+        except Unavailable as error:  # keep LDAP server and file names from unauthenticated callers
             _log.warning("ldap_unavailable", reason=error.message)
             raise directory_unavailable_error(_UNAVAILABLE_MESSAGE) from None
 
@@ -171,7 +171,7 @@ class LdapUsers:
 
     async def _current_lookup(self, user: LdapUser, issued_s: int) -> _CachedLookup:
         lookup = self._lookups.get((user.login, user.dn))
-        # A sign-in at another process is newer than the cache.
+        # Discard the cached lookup if the user has signed in since then, at another process.
         if lookup is None or 0 < lookup.looked_up_s < issued_s - 1:
             lookup = _CachedLookup()
         self._cache_lookup(user, lookup)

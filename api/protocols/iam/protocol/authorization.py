@@ -91,8 +91,8 @@ class IamAuthorizer:
         return found
 
     async def read[A](self, query: Query[A], call: Call) -> A:
-        """Run a query for an authorization decision, and record that the decision depends on the result, even a missing
-        one."""
+        """Run a metadata query for an authorization decision, and record that the decision depends on the queried
+        entity, even if that entity does not exist."""
         subjects = call.authorization.subjects
         subjects.add(_subject_of(query))
         found = await call.read(self._meta, query)
@@ -153,8 +153,8 @@ def _check_allowed(caller: Caller, action: str, resource: Resource, facts: Condi
 
 
 def _is_delegated(caller: Caller, action: str, arn: str, facts: ConditionValues) -> bool:
-    """Return whether a condition on this exact permissions boundary lets the caller grant permissions to a user or
-    role.
+    """Return whether the caller's policy has a condition on exactly the permissions boundary in the request, which lets
+    the caller grant permissions to a user or role.
 
     The author of such a condition has chosen the boundary as the limit of what the caller may grant (IAM User Guide,
     'Delegating responsibility to others using permissions boundaries'). A condition that also matches similar names is

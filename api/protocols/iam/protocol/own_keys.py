@@ -36,12 +36,13 @@ def add_own_key_permissions(principal: Principal, facts: ConditionValues) -> Cal
     caller, calls = principal.caller, {*facts.get(MINIO_ACTION_KEY, ())}
     is_main_key = principal.access_key == caller.facts.get("aws:username")
     is_covered = calls <= _ACTIONS_OF_MAIN_KEY if is_main_key else calls & _ACTIONS_OF_EVERY_KEY
-    # An external user who signed in, for example to the console.
+    # An LDAP or OpenID Connect user who has signed in, for example to the console, may manage their own keys.
     if principal.external and principal.session and not calls:
         is_covered = True
     elif principal.session and not principal.external:  # temporary credentials must not create permanent keys
         is_covered = False
-    is_evading = not calls and "svc:durationseconds" in caller.condition_keys  # IAM keys would evade an expiry limit
+    # A key created through IAM would evade the policy's expiry limit.
+    is_evading = not calls and "svc:durationseconds" in caller.condition_keys
     if is_evading or not (is_covered and caller.identity_policies):
         return caller
     document = _DOCUMENT.replace("${aws:username}", principal.user_name) if principal.external else _DOCUMENT

@@ -123,8 +123,8 @@ class _CombinedPermissions:
         return False
 
     def _any_pattern_covers(self, patterns: "_ResourcePatterns", resource: str) -> bool:
-        """Return whether one of the patterns matches everything that `resource` matches. False after too many
-        comparisons."""
+        """Return whether one of the patterns matches everything that `resource` matches. Returns False once the limit
+        `COMPARISONS_MAX` is reached."""
         possible = patterns.candidates_covering(resource)
         self._comparisons_left -= len(possible)
         return self._comparisons_left >= 0 and any(_pattern_covers(pattern, resource) for pattern in possible)

@@ -197,7 +197,8 @@ class IamRequest:
         return await read(self.services.meta, query, self.call)
 
     async def read_for_decision[A](self, query: Query[A]) -> A:
-        """Run a metadata query as input for an authorization decision, without confirming earlier decisions."""
+        """Run a metadata query whose result is needed for an authorization decision. Unlike `read`, this does not check
+        that the request's earlier authorization decisions are still valid."""
         return await self.services.authorizer.read(query, self.call)
 
     async def commit[R](self, command: Command[R]) -> R:
@@ -238,7 +239,7 @@ class IamRequest:
         if found.boundary is not None:
             known.setdefault(BOUNDARY_CONDITION_KEY, arn_of(found.boundary))
         if isinstance(keys := known.get("aws:tagkeys"), tuple) and isinstance(one, User | Role):
-            # Adds the keys in their stored letter case.
+            # Add the request's tag keys as they are spelled in the stored tags, which may differ in letter case.
             known["aws:tagkeys"] = tuple({*keys, *matching_tag_keys(tags, keys)})
         return Resource(
             arn_of(one), entity_tag_keys(tags) | known, await granted_policies(found) if granted_policies else ()

@@ -28,7 +28,7 @@ class Accounts:
         Raises Refused (NoSuchEntity) if there is no such account, and Unavailable if the metadata cannot be read.
         """
         if number not in self._known:
-            await call.read(self._meta, GetSpace())  # any read updates `access_revision`
+            await call.read(self._meta, GetSpace())  # any metadata read updates `access_revision`
             if (revision := self._meta.access_revision) != self._revision:  # creating an account raises this revision
                 self._known |= await all_accounts(self._meta, call)
                 self._revision = revision

@@ -107,7 +107,7 @@ class RoleHandlers:
         return await _create_role_session(request, role, name, identity.attributes, provider, kept) + described
 
     async def _assume_without_role(self, request: IamRequest) -> str:
-        from api.protocols.iam.sts.by_policies import assume_without_role  # imported lazily because it is slow
+        from api.protocols.iam.sts.by_policies import assume_without_role  # imported lazily, because the import is slow
 
         return await assume_without_role(request, self.issuers, like_minio=self.like_minio)
 

@@ -124,7 +124,7 @@ async def fetch_user_info(
 
     Raises OSError if the request fails, and ValueError if the response is not acceptable.
     """
-    from api.protocols.iam.sts.tokens import testable_claims  # imported lazily because it is slow
+    from api.protocols.iam.sts.tokens import testable_claims  # imported lazily, because the import is slow
 
     if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
         return ()
@@ -137,7 +137,7 @@ async def fetch_user_info(
     if claims.get("sub") != identity.subject:
         raise ValueError("the UserInfo response is about another user")
     if "email" in signed and signed["email"] != claims.get("email"):
-        claims.pop("email_verified", None)  # the flag refers to a different email address
+        claims.pop("email_verified", None)  # the flag is about a different email address than the ID token's
     more = tuple(claim for claim in claims.items() if claim[0] not in signed)
     if len(msgspec.json.encode(more)) > TOKEN_CHARACTERS_MAX:
         raise ValueError(f"the UserInfo claims exceed {TOKEN_CHARACTERS_MAX} bytes")
@@ -196,7 +196,7 @@ class Issuers:
         if (config := config or self._for_roles.get(named)) is None:
             message = f"the issuer of the web identity token is not configured: no oidc.issuer is {named[:200]!r}"
             raise Refused("InvalidIdentityToken", message)
-        # Imported lazily because it is slow.
+        # Imported lazily, because importing the token library is slow.
         from api.protocols.iam.sts.tokens import UnknownKeyError, invalid_token_error, verify_token
 
         issuer = self._issuers[config]

@@ -38,7 +38,8 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
     forms = _distinct_forms(_join_parameters(sorted(pairs)), encode_as_sent(sent))
     if len(dict(pairs)) == len(pairs):
         return forms
-    # MinIO's Go client does not sort a repeated parameter.
+    # Also accept a query that is sorted only by name, because MinIO's Go client does not sort the values of a repeated
+    # parameter.
     return (*forms, _join_parameters(sorted(pairs, key=itemgetter(0))))
 
 
@@ -55,7 +56,7 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     """Return all canonical forms of a request. The signature must match one of them."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    # No character needs encoding, so there is only one form.
+    # No character needs percent-encoding, so the request has only one canonical form.
     if not request.query and _PLAIN_PATH.fullmatch(request.path):
         return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
     queries = canonical_queries(request.query)

@@ -34,8 +34,8 @@ _FIELDS_V2 = ("AWSAccessKeyId", "Signature")
 
 @dataclass(frozen=True, slots=True)
 class PostClaim:
-    """The signature of a form, before it is verified. `policy` is the base64 as sent; only Version 4 has `scope` and
-    `signed_at`."""
+    """The parsed signature of an HTML form upload, before it is verified. `policy` is the base64 as sent; only
+    Signature Version 4 has `scope` and `signed_at`."""
 
     access_key: str
     policy: str
@@ -66,7 +66,7 @@ def parse_form_signature(fields: Mapping[str, str], *, v2: bool = False) -> Post
 
 
 def verify_form_signature(claim: PostClaim, secret: str, now: float) -> None:
-    """Verify a claim with the secret of its access key. `now` is Unix seconds.
+    """Verify the parsed signature of a form (`claim`) with the secret of its access key. `now` is Unix seconds.
 
     Raises Refused: SignatureDoesNotMatch; AccessDenied if a Version 4 signature is over seven days old.
     """

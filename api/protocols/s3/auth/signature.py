@@ -125,7 +125,7 @@ def parse(
 def verify(
     claim: Claim, request: Request, secret: str, now: float, *, virtual_bucket: str | None = None
 ) -> VerifiedSignature:
-    """Verify a claim with the secret of its access key. `now` is Unix seconds.
+    """Verify a request's parsed signature (`claim`) with the secret of its access key. `now` is Unix seconds.
 
     `virtual_bucket` is the bucket in the Host header. Raises Refused: SignatureDoesNotMatch, RequestTimeTooSkewed,
     AccessDenied (expired, not valid yet, unsigned headers).

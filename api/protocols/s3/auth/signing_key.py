@@ -85,7 +85,7 @@ class SigningKeyCache:
         return self._keys.get(_cache_key(secret, scope))
 
     def store(self, secret: str, scope: Scope, key: bytes) -> None:
-        """Store a key, and evict the oldest one if there are too many."""
+        """Cache a signing key, and evict the oldest cached key if the cache is full."""
         self._keys[_cache_key(secret, scope)] = key
         if len(self._keys) > self._capacity:
             self._keys.popitem(last=False)
@@ -97,7 +97,7 @@ def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
 
 
 def derive_signing_key(secret: str, scope: Scope) -> bytes:
-    """Derive the key for a scope from a secret."""
+    """Derive the Signature Version 4 signing key for a credential scope from a secret key."""
     key = f"AWS4{secret}".encode()
     for part in (scope.date, scope.region, scope.service, "aws4_request"):
         key = hmac.digest(key, part.encode(), "sha256")

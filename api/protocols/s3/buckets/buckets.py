@@ -168,7 +168,8 @@ class BucketHandlers:
             ("x-amz-access-point-alias", "false"),
             (ACCEPTS_REPLICAS, "true"),
         ]
-        if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:  # an alias has no snapshots
+        # A read-only snapshot alias has no snapshots of its own.
+        if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:
             headers.append((HAS_HISTORY_HEADER, "true"))
         if KEEPS_ORIGINALS in request.headers:
             headers.append((KEEPS_ORIGINALS, await self.originals.support_status(request)))

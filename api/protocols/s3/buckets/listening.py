@@ -79,7 +79,7 @@ class ListenHandler:
         Raises Refused for an invalid or unauthorized request, and Unavailable if the metadata cannot be reached.
         """
         request.notes.operation = OPERATION
-        # This method allows the repeated `events` parameter.
+        # `authenticate_control` is used because it allows the repeated `events` parameter.
         sender = await self._authentication.authenticate_control(request)
         pairs = parse_qsl(request.query.decode("latin-1"))
         events = [value for key, value in pairs if key == "events"]

@@ -103,7 +103,7 @@ class ListingHandlers:
         page = await listed(after, parameters.limit)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last_entry(page):
             return page
-        # The page is full, and the rows that were scanned after its last entry are not listed. Check whether any entry
+        # The page is full, but the metadata may hold only unlisted rows after its last entry. Check whether any entry
         # follows, so that the last page is not marked as truncated.
         if _entry_count(ahead := await listed(page.next_after, 1)) or ahead.next_after is not None:
             return page
@@ -157,7 +157,7 @@ class ListingHandlers:
         if found.versions and (last := found.versions[-1]).revision == revision:
             if last.stored_id in ("", new_version_id(found.bucket, revision)):
                 return version_id_of(last)
-        # The page omits that version, as a listing of an alias can.
+        # The page does not include the version at which it ends, which can happen in a listing of a snapshot alias.
         elif await self.buckets.feature_level(call) < ORIGINALS_LEVEL:
             return f"{revision:016x}"
         return f"@{revision:016x}"

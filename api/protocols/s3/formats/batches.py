@@ -21,7 +21,8 @@ _NAME = re.compile("|".join((*_NAMES, *CONTENT_HEADERS, *(f"{one}[a-z0-9_.-]*" f
 
 
 class BatchedPut(msgspec.Struct, frozen=True, array_like=True):
-    """One PUT in a batch. It may only have headers that describe the object, and must have the `ORIGINAL` header."""
+    """One PUT in a batch upload of small objects. It may only have headers that describe the object, and must have the
+    header `x-trilith-original` with the version id, date and ETag to keep."""
 
     key: str
     headers: dict[str, str]

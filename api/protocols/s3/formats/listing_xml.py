@@ -108,12 +108,12 @@ def write_uploads(
     request: S3Request, parameters: ListParameters, key_marker: str, id_marker: str, found: UploadsFound
 ) -> bytes:
     """Return the `ListMultipartUploadsResult` document."""
-    # S3 always sends both elements.
+    # S3 always sends NextKeyMarker and NextUploadIdMarker, even if they are empty.
     next_markers = xml.element("NextKeyMarker", "") + xml.element("NextUploadIdMarker", "")
     if found.next_after is not None:
         key, raw_id = found.next_after
         next_id = format_upload_id(raw_id)
-        # XML cannot hold the exact key, so it is encoded in the id marker.
+        # XML cannot represent this object key exactly, so the key is also encoded in NextUploadIdMarker.
         if not parameters.encoding and xml.replace_invalid_characters(key) != key:
             next_id += f".{encode_token(key)}"
         next_markers = parameters.element("NextKeyMarker", key) + xml.element("NextUploadIdMarker", next_id)

@@ -189,7 +189,7 @@ class FormParser:
         end = self._head.find(b"\r\n\r\n", max(0, had - 3))
         if end < 0:
             if len(self._head) >= most:
-                self._count_non_file_bytes(most + 1)  # raises if the limit for the entire form is the lower one
+                self._count_non_file_bytes(most + 1)  # raises first if the form's overall size limit is the lower limit
                 raise _malformed_form_error(f"the headers of a part are larger than {HEAD_BYTES_MAX} bytes")
             return at + len(self._head) - had
         self._count_non_file_bytes(end + 4)

@@ -42,7 +42,7 @@ _DATE = re.compile(r"[0-9]{1,15}")
 
 
 def original_header(original: OriginalAttributes) -> dict[str, str]:
-    """Return the `ORIGINAL` header that makes a new version keep this id, date and ETag."""
+    """Return the header `x-trilith-original`, which makes an imported version keep its original id, date and ETag."""
     text = f"id={quote(original.version_id, '')}&date={original.created_ms}&etag={quote(original.etag, '')}"
     return {ORIGINAL: text + "&anew=true" * original.is_sent_again}
 

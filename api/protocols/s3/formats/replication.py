@@ -52,7 +52,8 @@ def write_configuration(configuration: Configuration) -> bytes:
 
 
 def format_origin(origin: VersionOrigin) -> str:
-    """Format the origin of a replicated version as the value of the `REPLICA` header."""
+    """Format the origin of a replicated version (its identity in the store where it was first written) as the value of
+    the `REPLICA` header."""
     return f"{origin.source}.{origin.revision}.{origin.order_ms}"
 
 

@@ -79,5 +79,5 @@ _HEADER_NORMALIZERS: dict[str, Callable[[str], str]] = {
     **{start + end: normalize_etag for start in ("", copy_source.CONDITIONS) for end in ("if-match", "if-none-match")},
     **dict.fromkeys(("x-amz-metadata-directive", "content-range"), str),
 }
-"""The function that normalizes each header. The last two headers map to `str`, because their rewriting depends on other
-headers."""
+"""Maps each header name to the function that converts its value from MinIO's form to S3's. The last two headers map to
+`str` (no change), because their rewriting depends on other headers."""

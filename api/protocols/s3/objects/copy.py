@@ -143,7 +143,7 @@ class CopyHandler:
     async def _reject_unchanged_self_copy(self, source: ObjectToCopy, request: S3Request) -> None:
         headers = request.headers
         same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
-        # A list instead of a generator, so that both directives are validated.
+        # A list instead of a generator, so that the metadata directive and the tagging directive are both validated.
         replaces = [_is_replace_directive(headers, name) for name in (_METADATA, _TAGGING)]
         if not same or any(replaces) or any(name in headers for name in _SELF_COPY_HEADERS):
             return

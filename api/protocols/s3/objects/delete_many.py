@@ -86,7 +86,8 @@ class DeleteObjectsHandler:
             request.call.notes.objects = deletions.audit_records()
         if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
             raise access_denied_error(request.call.principal, "")
-        # Each entry was refused under current rules, or rechecked by its commit.
+        # No final authorization check is needed: each entry was either refused under the current access rules, or
+        # authorized again by its commit.
         request.call.authorization.confirmed = True
         results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))

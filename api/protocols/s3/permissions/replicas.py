@@ -10,12 +10,13 @@ from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 
 _METADATA_OPERATIONS = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
-"""The operations that replicate a change to an existing version. Their origin has the version's revision at the sender,
-so that the change is not replicated back."""
+"""The operations that replicate a change of tags or locks to an existing version. Their `REPLICA` header has the
+version's revision in the sending cluster, so that the change is not replicated back."""
 
 
 async def authorize_replicated_write(authorizer: Authorizer, request: S3Request) -> None:
-    """Authorize a request that has the `REPLICA` header, and record its origin in the request's `Call`.
+    """Authorize a write that another cluster replicates (it has the `REPLICA` header), and record in the request's
+    `Call` where the version came from.
 
     Raises Refused: InvalidArgument if the header is invalid or not allowed in this operation, AccessDenied.
     """

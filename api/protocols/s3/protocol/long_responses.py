@@ -1,12 +1,12 @@
 """Responses to slow operations. Such a response starts before the outcome is known, so that the client does not time
 out.
 
-An operation that finishes within BEGIN_S gets a regular response. Otherwise the response starts with 200 and the known
-headers, and its header section stays open. A short keep-alive header follows every few seconds, and then the headers of
-the result, such as the version id. After HEAD_S, the header section is closed without the result's headers, and the
-body starts with the XML declaration and whitespace. The body ends with the result or with an `Error` document, which
-clients check for (S3: CompleteMultipartUpload, CopyObject). An HTTP server that cannot send headers incrementally
-starts directly with the whitespace.
+An operation that finishes within `RESPONSE_DELAY_S_MAX` gets a regular response. Otherwise the response starts with 200
+and the known headers, and its header section stays open. A short keep-alive header follows every few seconds, and then
+the headers of the result, such as the version id. After `OPEN_HEADERS_S_MAX`, the header section is closed without the
+result's headers, and the body starts with the XML declaration and whitespace. The body ends with the result or with an
+`Error` document, which clients check for (S3: CompleteMultipartUpload, CopyObject). An HTTP server that cannot send
+headers incrementally starts directly with the whitespace.
 
 The operation runs in its own task, which outlives the handler and is cancelled when the client disconnects.
 """
@@ -51,17 +51,17 @@ class LongResponses:
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Host the tasks of the operations that `handle` starts, until cancelled."""
+        """Keep open the nursery in which `handle` starts the slow operations, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
             await trio.sleep_forever()
 
     async def handle(self, exchange: S3Request, work: Work) -> Response:
-        """Run `work`, and return its response. If it takes longer than BEGIN_S, return a streaming 200 response that
-        ends with its outcome.
+        """Run `work`, and return its response. If it takes longer than `RESPONSE_DELAY_S_MAX`, return a streaming 200
+        response that ends with its outcome.
 
-        An error that `work` raises within BEGIN_S propagates. `work` is cancelled if this call is cancelled or the
+        An error that `work` raises before that time propagates. `work` is cancelled if this call is cancelled or the
         client disconnects.
         """
         assert self._nursery is not None, "LongResponses.run must be started before handling requests"

@@ -14,9 +14,9 @@ class Operation:
 
     A request must have the parameters in `query`, the headers in `headers`, and the parameter values in `values` (such
     as `list-type=2`). `parameters` are the optional query parameters. `understood` are the headers that the operation
-    acts on besides EVERY_REQUEST, including `headers`; a final `*` matches any suffix. `errors` are the error codes
-    that S3 documents for the operation. `none` is the response to a GET of an unsupported configuration: either one of
-    `errors`, or the root element of an empty document.
+    acts on besides those common to all requests, including `headers`; a final `*` matches any suffix. `errors` are the
+    error codes that S3 documents for the operation. `none` is the response to a GET of an unsupported configuration:
+    either one of `errors`, or the root element of an empty document.
     """
 
     name: str

@@ -98,8 +98,8 @@ def route(target: Target, method: str, query: Mapping[str, str], headers: Mappin
 
 
 def find_unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> str | None:
-    """Return a query parameter that may select an S3 operation that is missing from the table, or None. `operation` is
-    the result of `route`."""
+    """Return a query parameter that may select an S3 operation that Trilith's table of operations does not list, or
+    None. `operation` is the result of `route`."""
     if operation is None:
         return next((name for name in query if name not in _IMPLEMENTED_SUBRESOURCES and not _is_ignored(name)), None)
     if operation.support == "not implemented":  # the operation is refused later, with its name in the error

@@ -89,7 +89,7 @@ async def test_each_refusal_names_its_cause_and_the_store():
         assert "is this cluster itself" in refusal(source.endpoint)
         assert "this cluster has no bucket 'absent'" in refusal(target.endpoint, "absent")
         assert "needs --yes or --plan" in refusal(target.endpoint, "--delete", "--json")
-        assert "nothing was changed; --yes goes on" in refusal(target.endpoint, "--delete")
+        assert "nothing was changed; --yes skips this confirmation" in refusal(target.endpoint, "--delete")
         assert "TARGET_SECRET_ACCESS_KEY" in refusal(target.endpoint, secret="")
         said = refusal(target.endpoint, secret="wrong")
         assert f"the target {target.endpoint}: " in said
