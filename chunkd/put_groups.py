@@ -26,10 +26,12 @@ from cluster.log import get_logger
 
 PUTS_MAX = 4
 WAIT_S = 0.01
-"""How long a group waits for more puts. It stops waiting earlier once it has `PUTS_MAX` puts."""
+"""How long a group of puts that will share a sync waits for more puts. It stops waiting earlier once it has `PUTS_MAX`
+puts."""
 
 BYTES_MAX = 4 * MIB
-"""A group of this many bytes accepts no additional put, because its writes already take longer than its syncs."""
+"""A group of puts with this many bytes accepts no additional put, because its writes already take longer than its
+syncs."""
 
 UPLOAD_COUNT_TTL_S = 0.05
 """How long after its last put the upload count reported by an API process stays valid."""
@@ -44,7 +46,8 @@ class _Group:
         self.chunks: list[UnverifiedChunk] = []
         self.size = 0
         self.on_ends: list[OnEnd] = []
-        self.seen = 0  # highest `seen` of the puts; for the other chunks it only delays deletion
+        # Highest metadata revision that the puts carry; using it for all chunks only delays their deletion.
+        self.seen = 0
         self.is_filled = False
         self.filling = threading.Lock()  # held until the group is full; cheaper than a `threading.Event`
         self.filling.acquire()

@@ -13,7 +13,8 @@ from chunkd.protocol.messages import RELAY_KEPT_S, RelayedMessage, RelayPage, Re
 from cluster.limits import MIB
 
 BYTES_MAX = 16 * MIB
-"""Limit on the total size of all messages. It holds about one second of a trace at 50,000 requests per second."""
+"""Limit on the total size of all relayed messages. It holds about one second of a live request trace at 50,000 requests
+per second."""
 
 PAGE_BYTES = 2 * MIB
 """Size limit of a response page. The page ends with the message that exceeds the limit."""

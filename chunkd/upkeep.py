@@ -46,8 +46,8 @@ class StoreMaintenance:
                 await self._update_tables()
 
     async def _wait_for_next_round(self) -> None:
-        """Wait until the next maintenance round. A sleeping drive is skipped, unless it is low on space or has a pack
-        table to save."""
+        """Wait until maintenance is due again. It is not due while the drive sleeps, unless the drive is low on space
+        or has a pack table to save."""
         while True:
             with trio.move_on_after(MAINTENANCE_INTERVAL_S):
                 await self._became_low.wait()
@@ -66,7 +66,7 @@ class StoreMaintenance:
         self._is_nearly_full = is_nearly_full
 
     def wake_compaction(self) -> None:
-        """Wake the compaction task, because records may have expired."""
+        """Wake the compaction task, because deleted records in packs may have expired from the trash."""
         self._woken.set()
 
     async def _may_erase(self) -> bool:

@@ -58,7 +58,8 @@ class Verifier:
         self._threads = threads
         self._counts = VerifierStatus()
         self._queue: deque[ChunkName] = deque()
-        self._waiting: set[ChunkName] = set()  # queued or being verified, minus the chunks deleted since
+        # Replicas that are queued or being verified after a read, unless they were deleted meanwhile.
+        self._waiting: set[ChunkName] = set()
         # When each replica was verified after a read, oldest first.
         self._verified_at: OrderedDict[ChunkName, float] = OrderedDict()
         self._queued = trio.Event()
@@ -79,8 +80,8 @@ class Verifier:
         return self._counts
 
     async def verify(self, names: Sequence[ChunkName]) -> list[Verdict]:
-        """Verify replicas for one time slice, and return the verdicts for a prefix of `names`, which has at least one
-        replica. Raises Unavailable."""
+        """Verify replicas for one time slice, and return `good`, `bad` or `missing` for each of the first `names`, but
+        for at least one. Raises Unavailable."""
         return (await self._threads.run_background(self._verify_for_one_turn, names))[0]
 
     def queue_after_read(self, names: Iterable[ChunkName]) -> None:
@@ -180,7 +181,7 @@ class Verifier:
         return None
 
     def _verify_for_one_turn(self, names: Sequence[ChunkName]) -> tuple[list[Verdict], float]:
-        """Verify replicas until one time slice has passed, and return their verdicts and the elapsed time."""
+        """Verify replicas until one time slice has passed, and return the result for each and the elapsed time."""
         began = time.monotonic()
         verdicts: list[Verdict] = []
         for name in names:
@@ -190,8 +191,8 @@ class Verifier:
         return verdicts, time.monotonic() - began
 
     def _verify(self, name: ChunkName) -> Verdict:
-        """Verify one replica, update the statistics, and return the verdict. Raises Unavailable (Loading,
-        Overloaded)."""
+        """Verify one replica, update the statistics, and return `good`, `bad` or `missing`. Raises Unavailable
+        (Loading, Overloaded)."""
         errors = self._store.health.errors
         try:
             verdict = self._store.verify_and_quarantine(name)

@@ -228,7 +228,7 @@ async def run(node: MemberConfig, config: Config) -> None:
 
 
 def _log_exit_reason(error: Exception, name: str, config: Config | None) -> int:
-    """Log why the process exits and what the operator must do, and return the exit code."""
+    """Log why the member's process exits and what the operator must do, and return the exit code."""
     errors = list(leaf_exceptions(error))
     reason = "; ".join(map(str, errors))
     replace, is_alone = _replacement_advice(name, config), config is not None and has_single_member(config)
@@ -296,7 +296,7 @@ def _log_exit_reason(error: Exception, name: str, config: Config | None) -> int:
 
 
 def _is_replaced_by_server(config: Config | None) -> bool:
-    """Return whether the server replaces this member automatically if it fails.
+    """Return whether `trilith server` replaces this member automatically if it fails.
 
     That is the case for one of several members of a server with several folders (`api.host.folders.monitor`).
     """

@@ -54,11 +54,11 @@ class CachedFiles:
     def read(
         self, space: int, chunk_id: bytes, offset: int, length: int, buffer: memoryview, *, is_encrypted: bool
     ) -> memoryview | None:
-        """Read and verify as much of the start of a range as fits into `buffer`, whose size is a multiple of the block
-        size. Return None on a cache miss.
+        """Read and verify as much of the start of a chunk's byte range as fits into `buffer`, whose size is a multiple
+        of the block size. Return None on a cache miss.
 
-        An encrypted chunk is always verified by its hashes, never by fingerprints, because only the hashes protect it
-        against forgery.
+        An encrypted chunk is always verified by its BLAKE3 hashes, never by the faster XXH3 fingerprints, because only
+        the hashes protect it against forgery.
         """
         try:
             fd = self._open(space, chunk_id)

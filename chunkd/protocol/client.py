@@ -123,7 +123,8 @@ class ChunkClient:
         other hosts after this process started."""
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
-        self._call_bytes_max = 0  # size limit for chunk data sent in a call, on the current connection
+        # Size limit for chunk data sent inside an RPC call (not as a transfer), on the current connection.
+        self._call_bytes_max = 0
         self._accepted_bytes_max = 0  # the largest PUT_SMALL that the daemon has accepted on this connection
         self._accepts_shared_memory = False  # true if the daemon is local and has not rejected PUT_SHARED
         self._channel = Channel(
@@ -312,7 +313,8 @@ class ChunkClient:
         """Call PUT_SHARED. Return True if the daemon stored the chunk, and False if the bytes must be sent instead."""
         caller = await self._pool.acquire_slot(deadline)
         try:
-            if not self._accepts_shared_memory:  # the connection changed while this task waited for a slot
+            # The connection changed while this task waited for the limit on concurrent transfers.
+            if not self._accepts_shared_memory:
                 return False
             await self._send(Method.PUT_SHARED, request, deadline, trace_id, space, file)
         except TrilithError as error:
@@ -606,14 +608,14 @@ class ChunkClient:
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> Bools:
-        """Have the daemon acknowledge existing chunks again at revision `seen`, which protects them from garbage
-        collection. Return False for each missing chunk."""
+        """Have the daemon acknowledge existing chunks again, with `seen` as the metadata revision that the writer has
+        read. This protects them from garbage collection. Return False for each missing chunk."""
         body = messages.RenewRequest(tuple(ids), seen, self.disk_id)
         return await self._call_for_results(Method.RENEW, body, deadline, trace_id, space)
 
     async def delete(self, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Bools:
-        """Delete each chunk whose acknowledgements all had `seen < horizon`. Return False for each chunk that was kept
-        because it was put or renewed later.
+        """Delete each chunk whose puts and renewals all carried a metadata revision (`seen`) below the garbage
+        collection `horizon`. Return False for each chunk that was kept because it was put or renewed later.
 
         Raises Unavailable (RevisionUnknown) if `send_current_revision` has not been called since the daemon started.
         """
@@ -697,7 +699,7 @@ class ChunkClient:
         return (await self._call(Method.REPORT, body, messages.ReportResponse, deadline, trace_id, space)).verdict
 
     async def verify(self, ids: Sequence[bytes], *, deadline: float) -> tuple[Verdict, ...]:
-        """Have the daemon verify replicas as throttled background work, and return a verdict for each.
+        """Have the daemon verify replicas as throttled background work, and return `good`, `bad` or `missing` for each.
 
         The daemon verifies only as many of the first ids as fit into one time slice. Raises Refused (NoSuchMethod) if
         its release lacks this call.

@@ -18,8 +18,9 @@ DOWN_S = 10.0
 PROBATION_MIN_S = 5.0
 PROBATION_MAX_S = 600.0
 PROBATION_RESET_S = 3600.0
-"""How long a daemon must stay up before its probation period is reset. None of these times is measured; they assume
-that a daemon is polled every second and restarts within a few seconds."""
+"""How long a daemon must stay up before its probation period (how long other daemons are preferred after it was down)
+is reset. None of the detector's times is measured; they assume that a daemon is polled every second and restarts within
+a few seconds."""
 
 type Liveness = Literal["up", "suspect", "down", "returned"]
 

@@ -16,7 +16,8 @@ from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
 
 MEMORY_BYTES_MAX = 16 * MIB
-"""Memory limit for fingerprints. It covers 56 GiB of full-size chunks, or 55,000 small chunks."""
+"""Memory limit for the cached XXH3 fingerprints of verified blocks. It covers 56 GiB of full-size chunks, or 55,000
+small chunks."""
 
 FINGERPRINT_BYTES = 16
 

@@ -31,7 +31,8 @@ from cluster.limits import KIB, MIB
 from cluster.volumes import Volume
 
 EAGER_BYTES_MAX = 256 * KIB
-"""In a PUT, chunks up to this size are sent with the request. Repair and earlier releases send such PUTs."""
+"""In a PUT, the bytes of a chunk up to this size follow the request immediately, without waiting for a response. Repair
+and earlier releases send such PUTs."""
 
 SEND_WITHOUT_WAITING_BYTES_MAX = 3 * MIB
 """A chunk up to this size is sent without waiting for the daemon to request it. That saves a round trip and a thread
@@ -54,10 +55,10 @@ BATCH_BYTES_MAX = 4 * MIB
 """Maximum size of a batch of chunks that is copied with one sync."""
 
 RELAY_KEPT_S = 10.0
-"""How long the relay keeps a message."""
+"""How long a daemon keeps a message that it relays between API processes."""
 
 TRACE_TOPIC = "trace"
-"""The topic in which the readers of traces announce themselves."""
+"""The relay topic in which clients that follow the live request trace announce themselves."""
 
 type ChunkId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 type ChunkIds = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=IDS_MAX)]
@@ -201,7 +202,8 @@ class HasChunksRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Request to acknowledge existing chunks again at revision `seen`, which protects them from garbage collection."""
+    """Request to acknowledge existing chunks again, with `seen` as the metadata revision that the writer has read. This
+    protects them from garbage collection."""
 
     ids: ChunkIds
     seen: Revision
@@ -209,7 +211,8 @@ class RenewRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DeleteRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Request to delete each chunk whose acknowledgements all had `seen < horizon`.
+    """Request to delete each chunk whose puts and renewals all carried a metadata revision (`seen`) below the garbage
+    collection `horizon`.
 
     A request without ids only sends the horizon, which lets the daemon forget old acknowledgements.
     """
@@ -303,15 +306,15 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Verdicts(msgspec.Struct, frozen=True, array_like=True):
-    """Response to VERIFY: the verdicts for a prefix of the requested ids, in order. The caller sends the remaining ids
-    again."""
+    """Response to VERIFY: `good`, `bad` or `missing` for each of the first requested ids, in order. The caller sends
+    the remaining ids again."""
 
     verdicts: tuple[Verdict, ...]
 
 
 class CurrentRevisionRequest(msgspec.Struct, frozen=True, array_like=True):
     """Sends a daemon the current metadata revision and the feature level. The revision was read after a status response
-    with this boot id."""
+    with this `boot` id, which changes at each start of the daemon."""
 
     boot: bytes
     revision: Revision
@@ -521,7 +524,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     packs: PackUsage = PackUsage()
     loading: bool = False
     is_traced: bool | None = None
-    """Whether the daemon's relay has a message in `TRACE_TOPIC`. None if the daemon's release has no relay."""
+    """Whether a client is following the live request trace, as shown by a relay message in `TRACE_TOPIC`. None if the
+    daemon's release has no relay."""
     capacity: int | None = None
     """The disk's capacity limit in bytes, or 0 for the entire drive. None if the daemon's release does not report
     it."""

@@ -140,7 +140,7 @@ class VerifiedPieces:
         view = self._buffer[(start - self._first) % len(self._buffer) :][: min(PIECE_BYTES, self._end - start)]
         await self._source.read_into(view, start)
         self._next = stop = start + len(view)
-        # Inline at 0.4 ms per MiB; a thread costs more (measured).
+        # Hashed on the event loop, at 0.4 ms per MiB, because a thread costs more (measured).
         wrong = first_corrupt_block(view, self._hashes, start // BLOCK_BYTES)
         if wrong is not None:
             self._corruption = corrupt_block_error(self._chunk_id, wrong, self._peer)

@@ -19,8 +19,8 @@ POLLS_MAX = 16
 """Maximum number of healthy daemons polled per interval. With 300 disks, each is then polled within 20 s."""
 
 IDLE_POLL_INTERVAL_S = 3.25 * TICK_S
-"""Longest interval between an idle process's polls of one daemon, rounded up to the next tick. It is short enough
-because a daemon forgets a process only after 10 s."""
+"""Longest interval between an idle process's polls of one daemon, rounded up to the next tick of the idle timer. It is
+short enough because a daemon forgets a process only after 10 s."""
 
 
 class PollSchedule[N]:

@@ -30,11 +30,12 @@ from cluster.log import get_logger
 
 EXPIRED_SHARE = 0.5
 EXPIRED_SHARE_NEARLY_FULL = 0.1
-"""On a nearly full disk, a pack is compacted once this fraction of it has expired. Otherwise `EXPIRED_SHARE`
-applies."""
+"""On a nearly full disk, a pack is compacted once this fraction of it belongs to deleted chunks that have expired from
+the trash. Otherwise `EXPIRED_SHARE` applies."""
 
 OVERDUE_S = 28 * 86_400.0
-"""A pack is compacted at the latest when a record has been expired for this time. The manual promises 30 days."""
+"""A pack is compacted at the latest this long after one of its deleted records has expired from the trash. The manual
+promises 30 days."""
 
 SMALL_BYTES = 2 * MIB
 SMALL_PACKS_MAX = 8
@@ -74,7 +75,8 @@ class Compaction:
         self._job: _CompactionJob | None = None
         self._retries: dict[int, tuple[float, float, str]] = {}  # pack number -> (failure time, retry delay, error)
         self._failed_when_nearly_full: set[int] = set()
-        self._emptied: set[int] = set()  # packs whose live records were copied in the first pass
+        # Packs whose live records have been copied, and that are kept for a while before their removal.
+        self._emptied: set[int] = set()
         self._compacted_count = 0
         self._usage = PackUsage()
         self._usage_until = self._idle_until = 0.0
@@ -189,7 +191,8 @@ class Compaction:
         )
 
     def _awaits_second_pass(self, pack: Pack) -> bool:
-        """Return whether the pack is waiting between its first and second compaction pass."""
+        """Return whether the pack's live records have been copied, and it is waiting for the second compaction pass,
+        which copies its trash and removes it."""
         return pack.id.number in self._emptied and self._is_within_retention(pack)
 
     def _is_within_retention(self, pack: Pack) -> bool:

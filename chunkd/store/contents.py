@@ -90,8 +90,8 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
 
 
 def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[ChunkName]) -> None:
-    """Undelete the intact records in a pack whose names are in `wanted`, by removing their marks from the pack's log.
-    Their names are removed from `wanted`."""
+    """Undelete the intact records in a pack whose names are in `wanted`, by removing their deletion entries from the
+    pack's log. Their names are removed from `wanted`."""
     marks, restored = read_marks(disk, layout, pack), set()
     with PackFile(disk, layout.pack_path(pack)) as file:
         for record in sorted(mark.record for mark in marks):

@@ -46,8 +46,8 @@ class DiskHealth:
             self._set_state("failed", f"{operation}: {error.strerror or error}")
 
     def mark_writable(self) -> None:
-        """Record that the read-only file system is writable again. A disk that `mark_failed` was called for becomes
-        failed."""
+        """Record that the read-only file system is writable again. If `mark_failed` was called meanwhile, the disk's
+        state becomes `failed` instead of `ok`."""
         if self._is_final:
             self._set_state("failed", self.reason)
         else:

@@ -47,8 +47,8 @@ class PackFolder:
                 self._write(path, encode_index(pack, size, entries), 0)
 
     def write_marks(self) -> None:
-        """Append the new marks to the logs of their packs. Marks that do not fit on a full disk are kept for the next
-        call."""
+        """Append the pending marks (entries that declare a record deleted, corrupt or moved) to the logs of their
+        packs. Marks that do not fit on a full disk are kept for the next call."""
         table = self.table
         with self.change_lock:
             for number in list(table.unlogged) if self.health.state == "ok" else ():
@@ -63,7 +63,8 @@ class PackFolder:
                             table.unlogged.remove(number)
 
     def read_marks(self, pack: Pack, start: int = 0) -> list[Mark]:
-        """Return the marks in a pack's log from offset `start`, followed by the marks not yet written to the log.
+        """Return a pack's marks (entries that declare a record deleted, corrupt or moved): those in its log from offset
+        `start`, followed by those not yet written to the log.
 
         A damaged log is erased, and its valid marks are queued to be written again. The caller holds `change_lock`.
         """
@@ -78,7 +79,8 @@ class PackFolder:
         return pack.unlogged.copy()
 
     def discard_log(self, pack: Pack) -> None:
-        """Erase a pack's log durably, and queue its valid marks to be written again. The caller holds `change_lock`."""
+        """Erase a pack's deletion log durably, and queue the log's valid entries to be written again. The caller holds
+        `change_lock`."""
         path = self.layout.pack_path(pack.id, ".log")
         marks = [] if path in self._stale_files else read_marks(self.disk, self.layout, pack.id)
         self.discard_table()
@@ -117,7 +119,8 @@ class PackFolder:
             self._stale_files.add(path)
 
     def remove(self, pack: Pack) -> None:
-        """Delete a pack that has no records left in the table. Raises Unavailable if the disk reports an error."""
+        """Delete a pack that has no records left in the in-memory pack table. Raises Unavailable if the disk reports an
+        error."""
         with self.health.classifying_errors("removing a pack file"):
             self._erase(self.layout.pack_path(pack.id))
             self.table.forget_pack(pack)

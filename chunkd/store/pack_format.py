@@ -82,12 +82,12 @@ class Record(NamedTuple):
 
 
 class MarkKind(IntEnum):
-    """What a mark in a pack's log says about a record: deleted, corrupt or moved."""
+    """What an entry in a pack's deletion log says about a record: deleted, corrupt or moved."""
 
     TRASHED = 1
     DROPPED = 2  # deleted without going through the trash, or replaced by another record
     CORRUPT = 3
-    MOVED = 4  # applies to the pack: some of the records dropped next were copied to another pack
+    MOVED = 4  # applies to the entire pack: some records that the next log entries drop were copied to another pack
 
 
 class Mark(NamedTuple):
@@ -103,16 +103,17 @@ class Mark(NamedTuple):
 
 
 def encode_move(source: int, target: PackId, size: int) -> Record:
-    """Return the log entry for a MOVED mark.
+    """Return the pack log entry (of kind MOVED) which says that records of pack `source` were copied to the pack
+    `target`.
 
-    The copied records are within the first `size` bytes of the pack `target`. A size of 0 means that `target` has none
-    of them left.
+    The copied records are within the first `size` bytes of `target`. A size of 0 means that `target` has none of them
+    left.
     """
     return Record(source, target.number, size, (0, target.salt.ljust(ID_BYTES, b"\0")))
 
 
 def decode_move(entry: Record) -> tuple[PackId, int]:
-    """Return the target pack and the size from the log entry of a MOVED mark. This reverses `encode_move`."""
+    """Return the target pack and the size from a pack log entry of kind MOVED. This reverses `encode_move`."""
     return PackId(entry.offset, entry.name[1][:SALT_BYTES]), entry.length
 
 
@@ -215,13 +216,13 @@ def decode_index(pack: PackId, data: bytes) -> tuple[int, list[Record]] | None:
 
 
 def encode_mark(pack: PackId, mark: Mark) -> bytes:
-    """Encode a mark for the pack's log."""
+    """Encode an entry of the pack's log, which marks a record as deleted, corrupt or moved."""
     body = _MARK.pack(*mark.record.name, mark.record.offset, mark.record.length, mark.fate, mark.hour)
     return body + _checksum(pack, body)
 
 
 def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
-    """Yield the marks in a pack's log, skipping damaged marks."""
+    """Yield the entries of a pack's deletion log, skipping damaged entries."""
     for start in range(0, len(data) - MARK_BYTES + 1, MARK_BYTES):
         body = data[start : start + _MARK.size]
         space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
@@ -230,7 +231,8 @@ def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
 
 
 def marked_records(pack: PackId, data: bytes, names: Set[ChunkName]) -> list[Record]:
-    """Return the records of the chunks in `names` that have a mark in the log `data`. Other marks are not decoded."""
+    """Return the records of the chunks in `names` that have an entry in the pack's deletion log `data`. Other entries
+    are not decoded."""
     ids = {chunk_id for _, chunk_id in names}
     starts = (at for at in range(0, len(data), MARK_BYTES) if data[at + 2 : at + 2 + ID_BYTES] in ids)
     marks = decode_marks(pack, b"".join(data[at : at + MARK_BYTES] for at in starts))

@@ -40,7 +40,8 @@ class PackLoader:
         self._on_lost = on_lost
 
     def load_saved_table(self, saved: SavedTable) -> Iterator[None]:
-        """Load the saved table, yielding after each step. The packs must already be in the table. Does not raise."""
+        """Load the saved pack table into memory, yielding after each step. The packs themselves must already be
+        registered in the in-memory table. Does not raise."""
         is_damaged = not saved.summary.packs
         for group in saved.summary.groups:
             if (entries := saved.read_group(group)) is None:
@@ -56,8 +57,8 @@ class PackLoader:
             self._table.apply(Mark(record, MarkKind.CORRUPT, 0))
 
     def load_changes(self, saved: SavedTable) -> Iterator[None]:
-        """Apply the changes made since the table was saved, yielding after each step. May be repeated after an
-        error."""
+        """Update the in-memory pack table for the changes made since it was last saved, yielding after each step. May
+        be repeated after an error."""
         # Usually records that were deleted or moved before compaction removed their pack.
         for _ in self._remove_vanished():
             yield
@@ -77,8 +78,8 @@ class PackLoader:
                 yield
 
     def _restore_dropped_records(self, pack: Pack) -> None:
-        """Restore a pack's valid dropped records for the chunks that have no intact record. Chunks that had been
-        deleted become orphans."""
+        """Restore the valid records that a pack's log marks as dropped, for the chunks that have no other intact
+        record. Chunks that had been deleted become orphans."""
         table = self._table
         dropped = sorted({mark.record for mark in self._folder.read_marks(pack) if mark.fate == MarkKind.DROPPED})
         needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
@@ -92,8 +93,8 @@ class PackLoader:
         self.load_pack(pack)
 
     def refresh(self) -> None:
-        """Update the table for packs that were deleted, truncated or restored by another program. Acquires `changing`
-        itself."""
+        """Update the in-memory pack table for packs that were deleted, truncated or restored by another program.
+        Acquires `change_lock` itself."""
         with self._folder.change_lock:
             lost = 0
             for record in self._remove_vanished():
@@ -113,8 +114,8 @@ class PackLoader:
         return has_shrunk
 
     def load_pack(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
-        """Add the records of a closed pack to the table. Return the pack's contents, and the marks of its deleted
-        records."""
+        """Add the records of a closed pack to the in-memory pack table. Return the pack's contents, and the log entries
+        of its deleted records."""
         table, size = self._table, max(pack.size, self._layout.pack_path(pack.id).stat().st_size)
         marks = self._folder.read_marks(pack)
         deleted = {mark.record: mark for mark in marks if mark.is_deletion}
@@ -148,7 +149,7 @@ class PackLoader:
             damaged = corrupt.union(known).difference(contents.records)
             contents.corrupt += damaged
             contents.records = sorted([*contents.records, *damaged])
-            # Write no index if it would hide damage, or omit a record that the saved table may have.
+            # Write no index if it would hide damage, or omit a record that the saved pack table may have.
             if not contents.corrupt and not contents.has_unreadable and contents.record_bytes >= pack.record_bytes:
                 self._folder.write_index(pack.id, size, b"".join(map(encode_entry, contents.records)))
         return contents

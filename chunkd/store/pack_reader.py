@@ -116,13 +116,13 @@ def read_pack_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> P
 
 
 def read_marks(disk: Disk, layout: Layout, pack: PackId) -> list[Mark]:
-    """Return the valid marks in a pack's log."""
+    """Return the valid entries of a pack's deletion log."""
     return read_log(disk, layout, pack, 0)[0]
 
 
 def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[Mark], bool]:
-    """Return the valid marks in a pack's log from offset `start`, and whether the log is intact: at least `start` bytes
-    long, and without damaged marks after that offset."""
+    """Return the valid entries of a pack's deletion log from offset `start`, and whether the log is intact: at least
+    `start` bytes long, and without damaged entries after that offset."""
     data = _read_from_offset(disk, layout.pack_path(pack, ".log"), start)
     marks = list(pack_format.decode_marks(pack, data or b""))
     return marks, data is not None and len(marks) == len(data) // pack_format.MARK_BYTES

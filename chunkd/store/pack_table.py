@@ -22,8 +22,8 @@ from chunkd.store.sorted_entries import Entries, ids_after, locate_entry
 from chunkd.store.trash import HOUR_S, is_expired
 
 GROUPS = 4096
-"""The table entries of a space are split into this many arrays, by the first bits of the chunk id, so that an insertion
-moves few bytes."""
+"""The pack table's entries for each space (chunk namespace) are split into this many arrays, by the first bits of the
+chunk id, so that an insertion moves few bytes."""
 
 TABLE_ENTRY = struct.Struct("=32sIII")  # chunk id, pack, offset, length
 
@@ -53,7 +53,8 @@ class Pack(msgspec.Struct, array_like=True):
     moved_hour: int = 0
 
     def add_move(self, target: PackId, size: int, hour: int) -> None:
-        moved_to = self.moved_to | {target: size}  # copy the dictionary, because a table that is being saved shares it
+        # Copy the dictionary, because a save of the pack table that is in progress may share it.
+        moved_to = self.moved_to | {target: size}
         self.moved_to = {one: size for one, size in moved_to.items() if size}
         self.moved_hour = max(self.moved_hour, hour if size else 0)
 
@@ -157,11 +158,13 @@ class PackTable:
         self.mark(record, MarkKind.DROPPED)
 
     def record_move(self, source: Pack, target: PackId, size: int) -> None:
-        """Record with a MOVED mark (`encode_move`) that records of `source` were copied to `target`."""
+        """Record in the log of the pack `source` that some of its records were copied to the pack `target` (see
+        `encode_move`)."""
         self.mark(encode_move(source.id.number, target, size), MarkKind.MOVED)
 
     def add_saved_group(self, group: int, entries: bytearray) -> None:
-        """Merge a group of entries from the saved table with the records that were stored since startup."""
+        """Merge one array (group) of entries from the saved pack table with the records that were stored since
+        startup."""
         with self.guard:
             stored, self.groups[group] = self.groups.get(group, b""), entries
             self._entries += (len(entries) - len(stored)) // TABLE_ENTRY.size
@@ -170,7 +173,7 @@ class PackTable:
                 self.add_record(Record(pack, offset, length, name), is_corrupt=self.corrupt.pop(name, None) is not None)
 
     def remove(self, record: Record) -> None:
-        """Remove a record from the table, if it is there, without adding a mark to the pack's log."""
+        """Remove a record from the pack table, if it is there, without recording the removal in the pack's log."""
         with self.guard:
             entries = self.groups.get(group_of(record.name), bytearray())
             entry_slice = locate_entry(entries, TABLE_ENTRY.size, record.name[1])
@@ -187,7 +190,8 @@ class PackTable:
             self.unlogged.discard(pack.id.number)
 
     def mark(self, record: Record, fate: MarkKind, hour: int | None = None) -> None:
-        """Apply a new mark to the table, and queue it for the pack's log. `hour` defaults to the current hour."""
+        """Mark a record as deleted or corrupt (`fate`): update the pack table, and queue an entry for the pack's log.
+        `hour` defaults to the current hour."""
         mark = Mark(record, fate, int(self.wall() // HOUR_S) if hour is None else hour)
         with self.guard:
             self.apply(mark)
@@ -195,8 +199,8 @@ class PackTable:
             self.unlogged.add(record.pack)
 
     def apply(self, mark: Mark) -> None:
-        """Update the table for a mark: record a move, quarantine a record, or remove a record and count its bytes as
-        deleted."""
+        """Update the pack table for an entry of a pack's log: record a move, quarantine a record, or remove a record
+        and count its bytes as deleted."""
         record = mark.record
         with self.guard:
             if mark.fate == MarkKind.MOVED:
@@ -214,7 +218,8 @@ class PackTable:
                 pack.add_expired(record.size, mark.hour)
 
     def is_trash(self, mark: Mark) -> bool:
-        """Return whether a mark moved its record to the trash, and the record has not expired there yet."""
+        """Return whether this entry of a pack's log moved its record to the trash, and the record has not expired there
+        yet."""
         return mark.fate == MarkKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
 
     def expire_trash(self) -> None:

@@ -71,7 +71,8 @@ class PackWriter:
         self._entries = bytearray()
 
     def append(self, chunks: Sequence[ChunkToPack]) -> None:
-        """Append chunks to the open pack durably, and add them to the table. Raises Unavailable if the write fails.
+        """Append chunks to the open pack durably, and add them to the in-memory pack table. Raises Unavailable if the
+        write fails.
 
         Concurrent calls form a batch. The batch's first thread writes it, and the batch grows while that thread waits
         for the previous batch.

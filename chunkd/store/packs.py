@@ -47,7 +47,7 @@ class Packs:
     """
 
     def __init__(self, folder: PackFolder, on_lost: Callable[[ChunkName], None]) -> None:
-        """List the packs, and read the summary of the saved table. Raises OSError."""
+        """List the packs, and read the summary of the saved pack table. Raises OSError."""
         self.folder = folder
         self.table = folder.table
         self._disk = folder.disk
@@ -66,7 +66,7 @@ class Packs:
 
     @property
     def is_loaded(self) -> bool:
-        """Whether all packs have been loaded into the table."""
+        """Whether all packs have been loaded into the in-memory pack table."""
         return self._saved is None
 
     def load(self) -> Iterator[None]:
@@ -79,7 +79,7 @@ class Packs:
 
     @property
     def is_save_due(self) -> bool:
-        """Whether the saved table lacks so many changes that the next start would be slow."""
+        """Whether the saved pack table lacks so many changes that the next start would be slow."""
         has_changed = self.table.changes >= max(SAVE_CHANGES_MIN, self.table.count * SAVE_SHARE)
         return has_changed and self.is_loaded and self.folder.health.state == "ok"
 
@@ -115,8 +115,8 @@ class Packs:
         return None
 
     def open_while_loading(self, name: ChunkName) -> PackedChunk | None:
-        """Read a chunk before the table has finished loading. Return None unless its location is already known and its
-        record is intact."""
+        """Read a chunk before the pack table has finished loading. Return None unless its location is already known and
+        its record is intact."""
         saved = self._saved
         if record := self.table.find(name) or (saved.find(name) if saved else None):
             with suppress(OSError), PackFile(self._disk, self._layout.pack_path(pack := self._pack_id(record))) as file:
@@ -133,7 +133,7 @@ class Packs:
         return None if found is None else PackedChunk(*found)
 
     def verify(self, name: ChunkName, *, repair: bool = False) -> Verdict:
-        """Verify a chunk's record, bypassing the page cache, and return the verdict.
+        """Verify a chunk's record, bypassing the page cache, and return `good`, `bad` or `missing`.
 
         With `repair`, a record whose content is valid but whose header or hash list is damaged counts as good, and is
         rewritten if the disk accepts writes. Raises Unavailable (Loading, Overloaded).
@@ -159,7 +159,7 @@ class Packs:
         return "missing"
 
     def quarantine(self, record: Record) -> bool:
-        """Mark a record as corrupt. Return False if the record is not in the table any more."""
+        """Mark a record as corrupt. Return False if the record is not in the pack table any more."""
         with self.table.guard:
             if not self.table.has_record(record):
                 return False
@@ -279,8 +279,8 @@ class Packs:
         return deleted
 
     def run_maintenance(self, *, has_free_space: bool) -> None:
-        """Detect changed packs, and write the pending marks. Also save the table if that is due and the disk has enough
-        free space.
+        """Detect changed packs, and write the pending entries to the packs' deletion logs. Also save the pack table if
+        that is due and the disk has enough free space.
 
         Raises OSError.
         """
@@ -296,13 +296,13 @@ class Packs:
                     folder.ignoring_write_errors("saving the index of packed chunks"),
                     folder.capacity.tracking_size_change(self._layout.table),
                 ):
-                    # Sync the logs first, so that no later mark is written below the log length that the saved table
-                    # records.
+                    # Sync the packs' logs first, so that no later entry is written below the log length that the saved
+                    # pack table records.
                     self._disk.sync_filesystem(self._layout.root)
                     save_table(self._disk, self._layout, table)
 
     def close(self) -> None:
-        """Close the open pack, and write the pending marks to the packs' logs."""
+        """Close the open pack, and write the pending entries to the packs' deletion logs."""
         self.writer.close(self.writer.open_pack)
         if self.is_loaded:
             self.folder.write_marks()

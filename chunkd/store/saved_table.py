@@ -47,7 +47,7 @@ class SavedTable:
                 self.summary = msgspec.msgpack.decode(data, type=TableSummary)
 
     def read_group(self, group: int) -> bytearray | None:
-        """Return the saved entries of a group, or None if they are missing or damaged."""
+        """Return the entries of one array (group) of the saved pack table, or None if they are missing or damaged."""
         with suppress(KeyError, OSError):
             offset, length, checksum = self.summary.groups[group]
             with PackFile(self._disk, self._path) as file:
@@ -56,7 +56,7 @@ class SavedTable:
         return None
 
     def find(self, name: ChunkName) -> Record | None:
-        """Return the record that a chunk had when the table was saved, or None."""
+        """Return the record that a chunk had when the pack table was saved, or None."""
         return find_record(self.read_group(group_of(name)) or b"", name)
 
 
@@ -83,6 +83,7 @@ def _encode_table(table: PackTable) -> Iterator[bytes]:
         yield entries
     sizes, summary.packs = {pack.id: pack.size for pack in summary.packs}, _summarize(table).packs
     for pack in summary.packs:
-        pack.is_unread |= pack.size != sizes.get(pack.id)  # the groups written first may lack puts made during the save
+        # The parts of the table written first may lack puts made during the save.
+        pack.is_unread |= pack.size != sizes.get(pack.id)
     data = msgspec.msgpack.encode(summary)
     yield data + _TRAILER.pack(len(data), crc32c(data))

@@ -25,7 +25,8 @@ type ChunkName = tuple[int, bytes]
 """Identifies a chunk on a disk: (space number, chunk id)."""
 
 SHARDS = 4096
-"""Number of shards per space. Searching a full shard then takes a few microseconds."""
+"""Number of shards into which the recent puts of each space (chunk namespace) are divided. Searching a full shard then
+takes a few microseconds."""
 
 ENTRIES_MAX = 4096
 """Maximum number of entries in a shard; beyond it the oldest entry is dropped. When full, all shards together use 256
@@ -35,8 +36,8 @@ _PREFIX_BYTES = 8
 
 
 class SeenRevisions:
-    """Tracks the highest `seen` revision with which each chunk was put or renewed, using 16 bytes per recent put.
-    Thread-safe."""
+    """Tracks, for each chunk, the highest metadata revision (`seen`) that a writer has sent with a put or renewal,
+    using 16 bytes per recent put. Thread-safe."""
 
     def __init__(self, boot: bytes) -> None:
         self.boot = boot
@@ -47,7 +48,8 @@ class SeenRevisions:
         self._horizons: dict[int, int] = {}
 
     def record(self, name: ChunkName, seen: int) -> None:
-        """Record a put or renew of a chunk at revision `seen`. Call this before acknowledging the request."""
+        """Record a put or renewal of a chunk by a writer that had read the metadata revision `seen`. Call this before
+        acknowledging the request."""
         with self._guard:
             self._shard(name).record(name[1][:_PREFIX_BYTES], seen)
 
@@ -63,7 +65,8 @@ class SeenRevisions:
             self._at_start.setdefault(space, revision)
 
     def upper_bound(self, name: ChunkName) -> int:
-        """Return an upper bound on the `seen` revisions of all acknowledgements of this chunk.
+        """Return an upper bound on the metadata revisions (`seen`) that writers have sent with all puts and renewals of
+        this chunk.
 
         Raises Unavailable (RevisionUnknown) until `set_current_revision` has been called.
         """

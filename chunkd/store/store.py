@@ -378,7 +378,7 @@ class Store:
                 self._syncs.sync(folder)
         except OSError as error:
             for name, writer in writers.items():
-                # Safe to show: the old and the new file are both synced and identical.
+                # Safe to list before the folder's sync: the old and the new file are both synced and identical.
                 if writer.open or name in existed:
                     self._unhide(name)
                 else:
@@ -573,8 +573,8 @@ class Store:
     # ---- renew, delete, report
 
     def renew(self, names: Sequence[ChunkName], seen: int) -> list[bool]:
-        """Acknowledge existing chunks again at revision `seen`. Return for each chunk whether it exists with a valid
-        header."""
+        """Acknowledge existing chunks again, with `seen` as the metadata revision that the writer has read, which
+        protects them from garbage collection. Return for each chunk whether it exists with a valid header."""
         self.health.check_writable()
         return [self._renew(name, seen) for name in names]
 
@@ -590,8 +590,8 @@ class Store:
             return True
 
     def delete(self, names: Sequence[ChunkName], horizon: int) -> list[bool]:
-        """Move each chunk whose acknowledgements all had `seen < horizon` to the trash, or erase it if the disk is
-        nearly full.
+        """Move to the trash each chunk whose puts and renewals all carried a metadata revision (`seen`) below the
+        garbage collection `horizon`, or erase it if the disk is nearly full.
 
         Returns for each chunk True if it is gone, and False if it was put or renewed too recently. Raises Unavailable
         (RevisionUnknown, DiskFailed, ...); chunks deleted before the error stay deleted.
@@ -608,7 +608,8 @@ class Store:
 
     def _delete(self, names: list[ChunkName], *, erase: bool) -> None:
         packed = self.packs.delete(names, erase=erase)
-        self.health.check_writable()  # writing the packs' logs may just have failed the disk
+        # Checked again, because a failed write of the packs' logs may just have marked the disk as failed.
+        self.health.check_writable()
         for name in names:
             if name not in packed or self._files.may_have(name):
                 # The file may already be gone.
@@ -638,7 +639,7 @@ class Store:
             return True
 
     def verify_and_quarantine(self, name: ChunkName) -> Verdict:
-        """Verify an entire replica, quarantine it if it is corrupt, and return the verdict.
+        """Verify an entire replica, quarantine it if it is corrupt, and return `good`, `bad` or `missing`.
 
         Raises Unavailable if the replica cannot be moved to the quarantine, or the pack table is still loading.
         """

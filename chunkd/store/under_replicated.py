@@ -43,7 +43,7 @@ class UnderReplicatedChunks:
 
     def next_page(self, done: Iterable[bytes], dropped_before_scan: int = 0) -> tuple[tuple[bytes, ...], bool]:
         """Forget the ids in `done`. Return the oldest remaining ids, and whether more follow."""
-        # A value above `dropped` dates from before a restart.
+        # A value above `self.dropped` dates from before this daemon's restart, and is ignored.
         if self.dropped_before_scan < dropped_before_scan <= self.dropped:
             self.dropped_before_scan = dropped_before_scan
         for chunk_id in done:

@@ -77,7 +77,7 @@ class BackupServer:
 
         Raises Refused if the caller is not an operator (NotAnOperator) or the request is malformed (BadQuery). Raises
         Unavailable if the member lags (NotThereYet), is creating another backup (CopyUnderWay), lacks free space
-        (NoRoom) or hits a disk error (CopyFailed). Also raises the errors of `Copy.write_to_file`.
+        (NoRoom) or hits a disk error (CopyFailed). Also raises the errors of `DatabaseCopy.write_to_file`.
         """
         self._callers.require_operator(request)
         _log.info("copy_asked", by=request.peer.name)  # logged before any data is sent

@@ -153,9 +153,11 @@ def mark_subscription_gaps(rows: Rows, space: int, backup_ms: int) -> None:
 
 
 def _carry_replication_over(rows: Rows, space: int, revision: int) -> None:
-    """Record the old cluster as an ancestor, and start verifying each replication link.
+    """Prepare bucket replication for a restored cluster: record the old cluster's id as an ancestor, and start a
+    verification of each bucket's replication targets.
 
-    The ancestor is recorded even if there are no links, because the old cluster may have created some after the backup.
+    The ancestor is recorded even if no bucket is replicated, because the old cluster may have set up replication after
+    the backup.
     """
     if (row := rows.get(FORMAT_KEY)) is not None:
         add_ancestor_cluster(

@@ -83,7 +83,7 @@ async def wait_for_other_backup(meta: MetaCalls, destination: str) -> None:
     while (run := (await find_backup_record(meta, destination)).running) is not None:
         if run != last:
             last, reported = run, trio.current_time()
-        # The other run has stopped reporting, so it was killed.
+        # The other backup has stopped reporting its progress, so assume that it was killed.
         if trio.current_time() - reported > 3 * PROGRESS_REPORT_INTERVAL_S:
             return
         if reported - began > BUSY_DESTINATION_TIMEOUT_S:

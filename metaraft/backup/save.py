@@ -74,7 +74,7 @@ class ProgressListener:
     """Receives progress updates while a backup is saved. This base class ignores them."""
 
     def begin_step(self, what: str, total: int | None) -> None:
-        """Report that the step `what` begins. `total` is its size in bytes, if that is known."""
+        """Report that the step `what` of the backup begins. `total` is the step's size in bytes, if that is known."""
 
     def add_progress(self, count: int) -> None:
         """Report that the current step has advanced by `count` bytes."""
@@ -230,7 +230,7 @@ async def download_snapshot(
 ) -> SnapshotInfo:
     """Download a member's snapshot that contains the entry `at_least`, and write it and `setup` to the start of a file.
 
-    Raises NoSpaceHere if it does not fit, the member's error if the member refuses, OutcomeUnknown if the connection
+    Raises NoLocalSpace if it does not fit, the member's error if the member refuses, OutcomeUnknown if the connection
     breaks, Corrupt (CopyDamaged) if the data is wrong, and OSError if the drive fails.
     """
     try:
@@ -295,7 +295,7 @@ async def _receive_exactly(stream: TransferStream, size: int) -> bytes:
 
 
 def _require_free_space(descriptor: int, size: int) -> None:
-    """Check that the file can grow to `size` bytes plus the footer, and raise NoSpaceHere otherwise.
+    """Check that the file can grow to `size` bytes plus the footer, and raise NoLocalSpace otherwise.
 
     The blocks that the file already has count as free space.
     """

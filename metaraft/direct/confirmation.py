@@ -50,16 +50,16 @@ class LocalMember(NamedTuple):
     notice: mmap.mmap
     readers: ReadTransactionRunner
     in_use: trio.CancelScope
-    """The scope in which the database is open. Cancelling it makes the reader reopen the database."""
+    """The cancel scope in which the database is open. Cancelling it makes the direct reader reopen the database."""
 
 
 @dataclass(slots=True)
 class ConfirmationRound:
-    """One round of confirming the leader, shared by all reads that were waiting when it began.
+    """One check that the leader is still current, shared by all direct reads that were waiting when it began.
 
-    `notices` is empty if the round has failed. If there are `queries`, the first notice is from the member that has
-    sent the `answers`. Otherwise the first notices are from the `members`, which are on this host. Notices older than
-    `not_before` were already too old when the round read them.
+    `notices` has the Raft state that each member has published, and is empty if the check has failed. If there are
+    `queries`, the first notice is from the member that has sent the `answers`. Otherwise the first notices are from the
+    `members`, which are on this host. Notices older than `not_before` were already too old when they were read.
     """
 
     leader: Channel | None = None
@@ -72,7 +72,8 @@ class ConfirmationRound:
 
 
 class LeaderConfirmation:
-    """Confirms the leader for one process's direct reads, one round at a time. `channels` lead to all members.
+    """Checks, for one process's direct reads, that a majority still follows the leader. One such check (a round) runs
+    at a time. `channels` lead to all members.
 
     Rounds run in callbacks instead of a task, because a task switch costs as much as the call.
     """
@@ -83,7 +84,8 @@ class LeaderConfirmation:
         timeout_s: float,
         clock: Callable[[], float],
     ) -> None:
-        """Set up the rounds. `local` returns the members on this host with their current notices.
+        """Set up the leader checks. `local` returns the members on this host with their published Raft states
+        (notices).
 
         A notice that is older than `timeout_s` according to `clock` is ignored.
         """
@@ -98,7 +100,8 @@ class LeaderConfirmation:
         self._paused_until = -inf
 
     def join_round(self, leader: Channel, query: bytes | None = None) -> tuple[ConfirmationRound, int]:
-        """Join a round that begins after this call, and return the round and the position of the encoded `query` in it.
+        """Join a leader check (a round) that begins after this call, and return the round and the position of the
+        encoded `query` in it.
 
         `leader` is the channel to the member that is believed to be the leader.
         """
@@ -122,7 +125,8 @@ class LeaderConfirmation:
         counted = [member.channel for member in members]
         calls = []
         if current.queries:
-            if leader in counted:  # the leader's response replaces its local notice, so that it is not counted twice
+            # The leader's response replaces its Raft state from shared memory, so that it is not counted twice.
+            if leader in counted:
                 del notices[counted.index(leader)]
             current.notices, counted = [None, *notices], [leader, *counted]
             calls.append((leader, Method.FIND, encode(current.queries)))
@@ -146,7 +150,7 @@ class LeaderConfirmation:
     def _handle_response(
         self, current: ConfirmationRound, channel: Channel, method: Method, response: Outcome[bytes]
     ) -> None:
-        if self._running is not current:  # the round has already ended, because another of its calls failed
+        if self._running is not current:  # this leader check has already ended, because another of its calls failed
             return
         try:
             if method is Method.FIND:

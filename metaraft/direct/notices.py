@@ -74,8 +74,8 @@ class Notice(NamedTuple):
 
 
 class DirectReadOffer(msgspec.Struct, frozen=True, array_like=True):
-    """A member's response to DIRECT, which describes its database. File descriptors for the notice and lock table
-    follow.
+    """A member's response to the RPC method DIRECT, which describes its database. It is followed by file descriptors
+    for the shared memory with the member's Raft state, and for LMDB's lock table.
 
     `file` is the device and the inode of the database file.
     """
@@ -93,7 +93,8 @@ changed since the query's access revision."""
 
 
 class FindResponse(msgspec.Struct, frozen=True, array_like=True):
-    """A member's response to FIND: its notice, and the answers to as many of the first queries as it had time for."""
+    """A member's response to the RPC method FIND: its encoded Raft state (`notice`), and the answers to as many of the
+    first queries as it had time for."""
 
     notice: bytes
     answers: Sequence[Answer]
@@ -106,7 +107,7 @@ class NoticeEncoder:
         self._slot = slot
         self._incarnation = incarnation
         self._membership: object = None
-        self._majority = 0  # cached from `_membership`, because a notice is encoded in every step
+        self._majority = 0  # cached from `_membership`, because the Raft state is published in every step
         self._votes = False
         self._keys, self._lacking = 0, encode_key_bitmap(0)
         self._led_term = 0
@@ -122,8 +123,8 @@ class NoticeEncoder:
         offered: bool,
         is_large: bool = False,
     ) -> bytes:
-        """Encode a notice for this Raft status, about a database that is at index `applied` and may lack
-        `unapplied_keys`."""
+        """Encode the Raft state that a member publishes (a `Notice`), for a database that is at index `applied` and may
+        lack the writes to `unapplied_keys`."""
         membership = status.membership
         if membership is not self._membership:
             self._membership, self._majority = membership, membership.majority
@@ -150,7 +151,8 @@ def encode_key_bitmap(keys: int) -> bytes:
 
 
 def _may_lack_write_to(notice: Notice, key: str) -> bool:
-    """Return whether a write to this key, in any bucket, may be committed but missing from the notice's database."""
+    """Return whether a write to this key, in any bucket, may be committed but missing from the database of the member
+    that published `notice`."""
     byte, bit = divmod(_key_bit_position(key), 8)
     return bool(notice.lacking[byte] >> bit & 1)
 
@@ -165,9 +167,10 @@ def encode_notice(notice: tuple[object, ...]) -> bytes:
     return packed + _CHECKSUM.pack(zlib.crc32(packed))
 
 
-@lru_cache(maxsize=8)  # cached, because many reads see the same notices
+@lru_cache(maxsize=8)  # cached, because many reads decode the same published Raft state
 def decode_notice(data: bytes) -> Notice | None:
-    """Decode a notice. Return None if it was copied while the member was writing it, or is from another version."""
+    """Decode a member's published Raft state. Return None if it was copied while the member was writing it, or is from
+    another version."""
     return (
         Notice(*_NOTICE.unpack_from(data)) if len(data) == NOTICE_BYTES and zlib.crc32(data) == _CRC32_RESIDUE else None
     )
@@ -175,14 +178,16 @@ def decode_notice(data: bytes) -> Notice | None:
 
 @lru_cache(maxsize=8)
 def quorum_size_if_readable(*notices: Notice | None) -> int:
-    """Return the quorum size from the first notice whose database may be read, or 0 if there is no such notice."""
+    """Return the quorum size that the first member whose database may be read has published, or 0 if there is no such
+    member."""
     return next((notice.majority for notice in notices if notice and notice.applied != NOT_OFFERED), 0)
 
 
 def find_confirmed_leader(notices: Sequence[Notice | None], not_before: float) -> int | None:
-    """Return the position in `notices` of a `readable` leader whose term and membership a majority shares, or None.
+    """Return the position in `notices` (the members' published Raft states) of a `readable` leader whose term and
+    membership a majority shares, or None.
 
-    Each notice must come from a different slot. Notices older than `not_before` are ignored, so that a hung member
+    Each notice must come from a different member. Notices older than `not_before` are ignored, so that a hung member
     fails reads just as it fails writes.
     """
     position, at = _find_leader_and_confirmation_time(*notices)
@@ -191,11 +196,12 @@ def find_confirmed_leader(notices: Sequence[Notice | None], not_before: float) -
 
 @lru_cache(maxsize=8)
 def _find_leader_and_confirmation_time(*notices: Notice | None) -> tuple[int | None, float]:
-    """Return the position of the leader that a majority confirms, and the time of the oldest notice needed for that."""
+    """Return the position in `notices` of the leader that a majority confirms, and the time of the oldest published
+    Raft state in that majority."""
     found: tuple[int | None, float] = None, -inf
     for position, leader in enumerate(notices):
         if leader and leader.readable and leader.membership != NO_VOTE:
-            # Notices with the leader's term and membership.
+            # The publication times of the members that have the leader's term and membership.
             times = [one.at for one in notices if one and one[:2] == leader[:2]]
             times.sort(reverse=True)
             if len(times) >= leader.majority and (at := min(leader.at, times[leader.majority - 1])) > found[1]:
@@ -204,20 +210,21 @@ def _find_leader_and_confirmation_time(*notices: Notice | None) -> tuple[int | N
 
 
 def confirmed_read_index(notices: Sequence[Notice | None], not_before: float) -> int | None:
-    """Return a log index that covers everything committed before the notices were read, or None if no leader is
-    confirmed."""
+    """Return a log index that covers everything committed before the members' published Raft states (`notices`) were
+    read, or None if they confirm no leader."""
     position = find_confirmed_leader(notices, not_before)
     return None if position is None or (leader := notices[position]) is None else leader.commit
 
 
 def has_applied(notice: Notice | None, index: int) -> bool:
-    """Return whether the notice's database has applied the read index `index`, and so may be read."""
+    """Return whether the member that published `notice` has applied the read index `index`, so that its database may be
+    read."""
     return notice is not None and notice.applied >= index
 
 
 def find_leader_current_for_key(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
-    """Return the position of the confirmed leader's notice if its database has all committed writes to `key`, or else
-    None."""
+    """Return the leader's position in `notices` (the members' published Raft states) if a majority confirms it and its
+    database has all committed writes to `key`, or else None."""
     position = find_confirmed_leader(notices, not_before)
     if position is None or (leader := notices[position]) is None or _may_lack_write_to(leader, key):
         return None
@@ -225,13 +232,14 @@ def find_leader_current_for_key(notices: Sequence[Notice | None], key: str, not_
 
 
 def is_leader_answer_current(notices: Sequence[Notice | None], key: str, not_before: float) -> bool:
-    """Return whether the first notice is from the confirmed leader, and its answer reflects all committed writes to
-    `key`."""
+    """Return whether the first of the published Raft states (`notices`) is from a leader that a majority confirms, and
+    whether that leader's answer reflects all committed writes to `key`."""
     return find_leader_current_for_key(notices, key, not_before) == 0
 
 
 def find_readable_local_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
-    """Return the position of a member on this host whose database has all committed writes to `key`, or None.
+    """Return the position in `notices` (the members' published Raft states) of a member on this host whose database has
+    all committed writes to `key`, or None.
 
     The first `local` notices are from this host. The others were requested afterwards.
     """

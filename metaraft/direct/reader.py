@@ -108,15 +108,15 @@ class DirectReader:
         self._skipped_until: dict[str, float] = {}
         self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []
-        self._needs_notices = False  # True if the last read needed notices from other hosts
+        self._needs_notices = False  # True if the last read needed the Raft state of members on other hosts
         self._prepared: ConfirmationRound | None = None
         self._shared: tuple[object, bytes | None, int, Subjects] = None, None, 0, ()
         self._connections = select.poll()
         self._confirmation = LeaderConfirmation(self._local_notices, self._age_s_max, clock)
 
     def prepare(self, leader: Channel) -> bool:
-        """Start confirming the leader ahead of a read, if that needs other hosts. Return whether a round was
-        started."""
+        """Start checking that the leader is still current ahead of a read, if that needs calls to other hosts. Return
+        whether a check was started."""
         self._prepared = self._confirmation.join_round(leader)[0] if self._needs_notices else None
         return self._prepared is not None
 
@@ -140,8 +140,8 @@ class DirectReader:
             confirmed = self._prepared if prepared and self._prepared else self._confirmation.join_round(leader)[0]
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
-            # Listings use the age limit from the start of their round, because they run one after the other and the
-            # notices age meanwhile.
+            # Listings judge the age of the members' Raft states as of the start of their leader check, because they run
+            # one after the other and those states age meanwhile.
             not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
         if type(query) is GetObject:
             at = find_readable_local_member(notices, len(members), query.key, not_before)
@@ -162,7 +162,7 @@ class DirectReader:
         return await self._read_local_database(*offered, self._run_frequent_query, query, space, known)
 
     def _best_local_member(self, index: int) -> tuple[LocalMember, Notice] | None:
-        """Return the member on this host whose database is best for a read at `index`, with its notice.
+        """Return the member on this host whose database is best for a read at `index`, with its published Raft state.
 
         The leader is preferred, so that only one copy of the database fills the page cache.
         """
@@ -202,7 +202,7 @@ class DirectReader:
             return None
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
-        # Void if the member has exited: its next process has another lock table and reuses pages.
+        # Discard the result if the member has exited: its next process has another lock table and reuses pages.
         return None if self._connections.poll(0) else found
 
     def _get_object(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
@@ -271,13 +271,14 @@ class DirectReader:
             return b""
 
     def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
-        """Return the members on this host and their notices, or nothing if the process of any of them has exited."""
+        """Return the members on this host and their published Raft states, or nothing if the process of any of them has
+        exited."""
         notices = [decode_notice(member.notice[:]) for member in self._members]
         return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member behind a channel for direct reads until cancelled: its database if it is local, otherwise its
-        notices."""
+        """Use the member behind a channel for direct reads until cancelled: read its database if it is on this host,
+        and otherwise request its Raft state."""
         self._confirmation.channels.append(channel)
         try:
             while self._config.limits.direct_read_bytes_max:
@@ -341,9 +342,9 @@ def _open_member_database(offer: DirectReadOffer, table: int) -> Tree:
         raise Refused("NotDirect", "the member runs a different version of Trilith")
     if offer.pid == os.getpid():
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
-    # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
-    # could hold forever. Read-ahead is off because it makes the lookup of an uncached key take several times as long
-    # (measured).
+    # Keep a spare transaction, so that its LMDB reader slot stays allocated. Acquiring a slot needs a lock, which a
+    # paused process could hold forever. Read-ahead is off because it makes the lookup of an uncached key take several
+    # times as long (measured).
     with folder_with_lock_table(Path(offer.directory), table) as linked:
         database = lmdb.open(
             str(linked),

@@ -17,7 +17,8 @@ _FIRST, _SEQUENCE = attrgetter("first"), attrgetter("sequence")
 
 
 class LogIndex:
-    """Maps the log entries from `first_index` to `next_index - 1` to their segments and terms, as a list of runs."""
+    """Maps the log entries from `first_index` to `next_index - 1` to their segment files and Raft terms. It stores one
+    `EntryRun` for each range of consecutive entries with the same segment and term."""
 
     def __init__(self, sequence: int, next_index: int) -> None:
         self.first_index = next_index
@@ -25,12 +26,12 @@ class LogIndex:
         self.sequence = sequence
         """The sequence number of the newest segment."""
         self.last_term = 0
-        """The term of the last entry, or 0 if the log is empty."""
+        """The Raft term of the last entry, or 0 if the log is empty."""
         self.membership_changes: list[int] = []
         """The indexes of the entries that change the membership."""
         self._runs: list[EntryRun] = []
-        self._is_run_open = False  # True if the next entry may extend the last run
-        self._can_summarize = True  # True if the newest segment has no reset and no membership change
+        self._is_run_open = False  # True if the next entry may be added to the last `EntryRun`
+        self._can_summarize = True  # True if the newest segment contains no log reset and no membership change
 
     def begin_segment(self, sequence: int) -> None:
         """Record that later entries are stored in the segment with this sequence number."""
@@ -51,9 +52,11 @@ class LogIndex:
         self.next_index = index + 1
 
     def summarize_newest_segment(self) -> tuple[EntryRun, ...]:
-        """Return the runs of the newest segment, which a replay can use instead of reading the segment's records.
+        """Return the entry ranges (`EntryRun`) of the newest segment, which a replay can use instead of reading the
+        segment's records.
 
-        The result is empty if the segment has a reset or a membership change, because runs do not describe those.
+        The result is empty if the segment has a log reset or a membership change, because entry ranges do not describe
+        those.
         """
         return tuple(self._runs[bisect_left(self._runs, self.sequence, key=_SEQUENCE) :]) if self._can_summarize else ()
 
@@ -91,7 +94,8 @@ class LogIndex:
         return self.last_term if index >= self._runs[-1].first else self.find_run(index)[0].term
 
     def find_run(self, index: int) -> tuple[EntryRun, int]:
-        """Return the run that contains the entry at `index`, and the index that follows the run's last entry."""
+        """Return the range of entries with one segment and term (`EntryRun`) that contains the entry at `index`, and
+        the index that follows that range."""
         if not self.first_index <= index < self.next_index:
             raise IndexError(
                 f"entry {index} is not in the log, which has entries {self.first_index} to {self.next_index - 1}"

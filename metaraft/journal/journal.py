@@ -188,7 +188,8 @@ class Journal:
         self._changes = self._durable_changes = 0
         self._durable_index = self._taken_index = self._index.next_index - 1
         self._cache.set_durable(self._durable_index)
-        self._marked = True  # True if nothing was written since the last MARK record
+        # True if nothing was written since the last MARK record, which proves that earlier bytes were synced.
+        self._marked = True
         self._reader = SegmentReader(disk, self._index, self._segments)
         self.pads_with_zeros = False
         """Whether the journal writes zeros ahead of its records.
@@ -252,8 +253,8 @@ class Journal:
             return self._end_offset - self._segments[self._segment_sequence_of(index)].offset
 
     def estimate_bytes_after(self, index: int) -> int:
-        """Estimate the total size of the entries after `index`, assuming that all entries of a run have the same
-        length."""
+        """Estimate the total size of the entries after `index`, assuming that consecutive entries of one segment and
+        term all have the same length."""
         with self._state:
             if (first := max(index + 1, self.first_index)) > self.last_index:
                 return 0
@@ -527,7 +528,8 @@ class Journal:
         successor = None
         if ends_segment:
             successor = self._start_next_segment()
-            self._marked = True  # no MARK needed: the new segment's existence proves that the old one was synced
+            # No MARK record needed: the new segment's existence proves that the old segment was synced.
+            self._marked = True
         else:
             segment.end = self._tail
         return _WriteBatch(segment, position, pieces, self._changes, successor)

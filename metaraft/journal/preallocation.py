@@ -25,8 +25,8 @@ from metaraft.journal.records import RECORD_BYTES
 from metaraft.raft.messages import AppendEntries, Message
 
 SMALL_APPEND_BYTES_MAX = 4096
-"""The size of the largest append that is accepted when the database's preallocated space is used up. It is enough for a
-leader's first entry and a membership change."""
+"""The size of the largest AppendEntries that a follower accepts when its database's preallocated space is used up. It
+is enough for a new leader's first entry and a membership change."""
 
 
 class Preallocation(msgspec.Struct, frozen=True):

@@ -21,7 +21,8 @@ from metaraft.raft.log import Entry
 
 _ENTRY_KINDS = (RecordKind.ENTRY, RecordKind.RESET)
 _READ_BYTES_MIN, _READ_BYTES_MAX = 4 * KIB, 256 * KIB
-_RECENT_READS = 32  # enough to remember several reads for each follower, the applier and the mirror
+# How many reads' file offsets are remembered: several for each follower, the apply loop and the mirror.
+_RECENT_READS = 32
 
 
 class SegmentReader:
@@ -32,7 +33,7 @@ class SegmentReader:
         self._index = index
         self._segments = segments
         self._open: tuple[int, int] | None = None  # (segment sequence number, file descriptor)
-        # (run, first entry index, file offsets of the entries).
+        # Recent reads, each as (its `EntryRun`, index of its first entry, file offsets of its entries).
         self._recent: deque[tuple[EntryRun, int, array[int]]] = deque(maxlen=_RECENT_READS)
 
     def read(self, index: int, stop: int, budget: int) -> list[Entry]:
@@ -54,7 +55,8 @@ class SegmentReader:
                     found.append(Entry(record.index, record.term, record.data))
                     positions.append(record.end)
                 position = record.end
-            # No progress, so this entry is corrupt; a later corrupt entry fails the next read instead.
+            # Nothing was decoded, so the first requested entry is corrupt. A later corrupt entry fails the next read
+            # instead.
             if position == start:
                 raise journal_corruption_error(segment.path, position, f"entry {index} is lost: invalid record")
         self._recent.appendleft((run, index, positions))

@@ -235,9 +235,9 @@ def recover(disk: Disk, directory: Path, owner: JournalOwner, spare: int, *, ski
 
 
 def _may_lack_seal(segments: list[Segment]) -> bool:
-    """Return whether the last process stopped before it used the newest segment.
+    """Return whether the previous process stopped after creating the newest segment but before using it.
 
-    In that case, the seal of the previous segment may be missing, or may be only in the page cache.
+    In that case, the SEAL record that ends the segment before it may be missing, or may be only in the page cache.
     """
     return len(segments) > 1 and segments[-1].end == HEADER_BYTES + RECORD_BYTES
 

@@ -189,7 +189,7 @@ class MembershipClient:
 
 @asynccontextmanager
 async def connect_to_members(config: Config, me: NodeIdentity) -> AsyncIterator[MembershipClient]:
-    """Connect to all reachable members, and yield an `MembershipClient` for the duration of the context."""
+    """Connect to all reachable members, and yield a `MembershipClient` for the duration of the context."""
     client = MetaClient(config, me)
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)

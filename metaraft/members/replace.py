@@ -90,7 +90,8 @@ class MemberReplacement:
             self._report(f"{name} is replaced: the new member {plan.successor} is a voter (member number {plan.slot})")
 
     async def _assign_slot_to_successor(self) -> SlotAssignment:
-        """Assign the slot to the successor, wait until that is committed, and return the assignment."""
+        """Assign the old member's Raft slot to its replacement, wait until that is committed, and return the
+        assignment."""
         plan, requested = self._plan, False
         deadline = trio.current_time() + REPLACE_VOTER_TIMEOUT_S
         while True:
@@ -127,7 +128,7 @@ class MemberReplacement:
                 raise
 
     def _is_successor_folder_lost(self, assigned: SlotAssignment) -> bool:
-        """Return whether the successor's folder was created earlier but is missing from this host."""
+        """Return whether the replacement member's folder was created earlier but is missing from this host."""
         made = assigned.voter or was_folder_created(self._config, self._node, self._plan.successor)
         return made and read_folder_incarnation(self._folder) != self._plan.successor
 
@@ -149,7 +150,7 @@ class MemberReplacement:
                     await trio.to_thread.run_sync(self._create_successor_files, self._plan.address or assigned.address)
         if await self._is_successor_responding():
             return
-        # Otherwise a power cut could lose the member's section in `cluster.toml`.
+        # Wait until `cluster.toml` is stored durably, or a power cut could lose the member's section in it.
         await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))
         if request_start(Path(self._config.base, RUN_NAME), self._node.name):
             self._report(f"the supervisor is restarting {self._node.name}")

@@ -26,7 +26,8 @@ MADE_SUFFIX = ".made"
 
 
 class ReplacementPlan(msgspec.Struct, frozen=True):
-    """The saved plan of an unfinished member replacement: the slot, and the successor's incarnation and address."""
+    """The saved plan of an unfinished member replacement: the Raft slot, and the new member's id (`successor`) and
+    address."""
 
     slot: int
     successor: str
@@ -70,7 +71,8 @@ def read_plan(config: Config, node: MemberConfig) -> ReplacementPlan | None:
 
 
 def create_plan(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> ReplacementPlan:
-    """Choose a new incarnation for the successor, and save and return the plan. It overwrites any earlier plan."""
+    """Choose a new id (incarnation) for the replacement member, and save and return the replacement plan. It overwrites
+    any earlier plan."""
     plan = ReplacementPlan(node.slot, secrets.token_hex(16), address, other_host)
     file = plan_file_path(config, node)
     file.parent.mkdir(parents=True, exist_ok=True)
@@ -88,7 +90,8 @@ def delete_plan(config: Config, node: MemberConfig, plan: ReplacementPlan) -> No
 
 
 def was_folder_created(config: Config, node: MemberConfig, incarnation: str) -> bool:
-    """Return whether a folder was ever created, or was about to be created, on this host for this incarnation."""
+    """Return whether a folder was ever created, or was about to be created, on this host for the member with this
+    incarnation (the id of its data)."""
     if incarnation == node.incarnation:  # the first incarnation's folder was created together with the cluster
         return True
     try:
@@ -98,7 +101,8 @@ def was_folder_created(config: Config, node: MemberConfig, incarnation: str) -> 
 
 
 def record_folder_created(config: Config, node: MemberConfig, incarnation: str) -> None:
-    """Durably record that a folder is being created on this host for this incarnation."""
+    """Durably record that a folder is being created on this host for the member with this incarnation (the id of its
+    data)."""
     file = _sibling_path(config, node, MADE_SUFFIX)
     with file.open("ab") as written:
         # The leading newline terminates an earlier line that a crash left incomplete.

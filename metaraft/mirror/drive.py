@@ -27,8 +27,8 @@ REMOVAL_TIMEOUT_S = 300.0
 BACKOFF = Backoff(5.0, 600.0)
 
 FULL_RETRY_S = 20.0
-"""The longest backoff for a full drive, which may get free space at any time. If ten times the duration of the failed
-attempt is longer, that applies instead."""
+"""The longest wait before a mirror is tried again on a full drive, which may get free space at any time. If ten times
+the duration of the failed attempt is longer, that applies instead."""
 
 
 class DriveScan(NamedTuple):
@@ -53,7 +53,7 @@ class MirrorDrive:
         self._cluster_id = cluster_id
         self._retry_at = -math.inf
         self._deadlines: dict[object, float] = {}  # deadlines of the accesses that are running in threads
-        # A separate limiter, so that abandoned threads do not use up the member's.
+        # A separate thread limiter, so that threads stuck on this drive do not use up the member's own threads.
         self._threads = trio.CapacityLimiter(math.inf)
 
     @property

@@ -71,15 +71,16 @@ database is."""
 
 ERASURE_DELAY_S_MIN, ERASURE_DELAY_S_MAX = 900.0, 12 * 3600.0
 ERASURE_DELAY_COPIES = 100
-"""The delay between an erasure and the new full copy that removes the erased data from the mirror, in copy durations.
+"""The delay between a command that erases data and the mirror's new full copy that removes that data, as a multiple of
+the time that a full copy takes.
 
 The delay lets one copy cover additional erasures, and is bounded by `ERASURE_DELAY_S_MIN` and `ERASURE_DELAY_S_MAX`.
 The database keeps the results of commands, which may mention the erased data, for less than the minimum.
 """
 
 ASSUMED_COPY_BYTES_PER_S = 64 * MIB
-"""The assumed speed of a database copy, used to compute the delay after an erasure unless `limits.snapshot_bytes_per_s`
-is set."""
+"""The assumed speed of a database copy, unless `limits.snapshot_bytes_per_s` is set. It determines how long after an
+erasure of data the mirror gets a new full copy."""
 
 CONTINUE_FAILURES_MAX = 3
 """The number of failures of a drive after which the member stops trying to continue the mirror there, and starts a new
@@ -157,10 +158,10 @@ class MirrorKeeper:
         self._current: MirrorWriter | None = None
         self._job: _BuildJob | None = None
         self._written: set[str] = set()  # random ids of the mirrors that this process has written to
-        self._useless: set[MirrorFolder] = set()  # mirrors that cannot be continued
+        self._useless: set[MirrorFolder] = set()  # mirrors to which no more log entries can be appended
         self._in_the_way: MirrorFolder | None = None
         self._ahead: set[MirrorFolder] = set()
-        # Mirrors whose entries differ from the member's, so they stay marked as ahead.
+        # Mirrors whose entries conflict with the member's log, so they permanently count as newer than the member.
         self._of_other_history: set[MirrorFolder] = set()
         self._scrubbing = trio.Lock()
         self._scrub_scope = trio.CancelScope()
@@ -168,8 +169,8 @@ class MirrorKeeper:
         self._is_stopping = False
 
     def enable_repair_support(self, repaired: Mended | None) -> None:
-        """Keep the mirror and the log that `metaraft.repair` needs, and report the last repair (`repaired`) in the
-        status."""
+        """Keep the mirror and the log entries that `metaraft.repair` needs to rebuild a damaged member, and report the
+        last such repair (`repaired`) in the status."""
         self._supports_repair, self._last_repair = True, repaired
 
     @property
@@ -320,8 +321,8 @@ class MirrorKeeper:
         return self._disk_states.get(drive.disk_id, "active")
 
     def _is_disk_in_use(self, drive: MirrorDrive) -> bool:
-        """Return whether the drive's disk is still in use in the cluster. An unread drive has no disk id, so its name
-        decides."""
+        """Return whether the drive's disk is still in use in the cluster. If the drive has not been read yet, its disk
+        id is unknown, so the daemon's name is used instead."""
         return self._disk_state(drive) != "removed" and self._nodes.get(drive.name, True)
 
     def _may_store_mirror(self, drive: MirrorDrive) -> bool:
@@ -344,9 +345,9 @@ class MirrorKeeper:
     def _needs_host_settings(self, drive: MirrorDrive) -> bool:
         """Return whether a mirror on this drive should include the host's settings. Blocks.
 
-        They are left out where possible, because sealing them loads megabytes of modules. A mirror on the member's
-        drive does not need them if the member's files, or their copies in another folder of `trilith server`, are next
-        to it: all would be lost together.
+        The settings are left out where possible, because encrypting them loads megabytes of modules. A mirror on the
+        member's drive does not need them if the member's files, or their copies in another folder of `trilith server`,
+        are next to it: all would be lost together.
         """
         distance = self._independence_rank(drive)
         return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
@@ -513,7 +514,8 @@ class MirrorKeeper:
                 await mirror.publish_in_place_of(old)
                 await trio.lowlevel.checkpoint_if_cancelled()
             finally:
-                # After a failure, the folder has either the old or the new mirror, which is then continued.
+                # After a failure, the folder has either the old or the new mirror, and writing later resumes on that
+                # mirror.
                 self._stop_writing(old)
 
     async def scrub(self) -> None:
@@ -650,8 +652,8 @@ class MirrorKeeper:
         return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
 
     async def _maybe_clear_ahead_state(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
-        """Stop treating a mirror as ahead of the member once the member has received its entries again from the other
-        members."""
+        """Stop treating a mirror as newer than its member, once the member has received the mirror's entries again from
+        the other members."""
         with suppress(Corrupt, Refused, OSError):  # a damaged mirror is kept, because a recovery may need it
             _, last = await drive.run_in_thread((mirror := Mirror.from_folder(folder)).read_last_record)
             if last.index > self._store.applied:
@@ -682,7 +684,8 @@ class MirrorKeeper:
             mirror = MirrorWriter(drive, folder, await drive.run_in_thread(read_stored_mirror, folder), self._journal)
         except (Corrupt, Refused, OSError):
             index = 0
-            with suppress(Corrupt, OSError):  # even a damaged mirror may be ahead, and a recovery can salvage it
+            # Even a damaged mirror may have entries that the member lacks, which a recovery can salvage.
+            with suppress(Corrupt, OSError):
                 header, last = await drive.run_in_thread(Mirror.from_folder(folder).read_last_record)
                 index = last.index * self._is_from_earlier_run(folder, header.incarnation)
             (self._ahead if self._newer.is_mirror_ahead(drive.name, folder.path, index) else self._useless).add(folder)

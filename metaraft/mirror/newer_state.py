@@ -27,7 +27,8 @@ from cluster.errors import UNDECODABLE
 FILE = "drives.json"
 
 UNREAD_DRIVE_WAIT_S = 86_400.0
-"""How long freeing chunks is postponed for a drive that cannot be read, so that an operator has time to mount it.
+"""How long chunk garbage collection is postponed while a data drive, which may hold a newer metadata mirror, cannot be
+read. This gives an operator time to mount the drive.
 
 Chunks that are freed afterwards stay in the trash for another day.
 """
@@ -36,10 +37,10 @@ _SAVE_TIMEOUT_S = 1.0  # timeout for saving the file, because the member's own d
 
 
 class _DriveRecord(msgspec.Struct, frozen=True):
-    """The saved state of one data drive.
+    """What a member has saved about the mirrors on one data drive.
 
-    `index` is where the journal ended when the drive was first missed, or None if the drive has been read. `ahead`
-    lists its mirrors that are newer than the member.
+    `index` is where the journal ended when the drive first could not be read, or None if the drive has been read.
+    `ahead` lists its mirrors that are newer than the member.
     """
 
     index: int | None = None
@@ -52,7 +53,8 @@ def _unread_drive_names(records: dict[str, _DriveRecord]) -> set[str]:
 
 
 class NewerMirrorTracker:
-    """Tracks which data drives are unread or have a mirror that is newer than the member in `folder`, by disk name."""
+    """Tracks, by disk name, which data drives have not been checked for mirrors yet, and which have a mirror that is
+    newer than the member in `folder`."""
 
     def __init__(self, folder: Path, index_at_start: int) -> None:
         """Load the saved state from the member's folder. Blocks."""
@@ -61,7 +63,7 @@ class NewerMirrorTracker:
         with suppress(OSError, *UNDECODABLE):
             self._saved = msgspec.json.decode(self._file.read_bytes(), type=dict[str, _DriveRecord])
         self._records = dict(self._saved)
-        # Drives that the file may list as unread, including after a failed or hung write.
+        # Drives that the saved state may still list as not checked for mirrors, even after a failed or hung write.
         self._unread_in_file = _unread_drive_names(self._saved)
         self._missed_now: set[str] = set()
         self._threads = trio.CapacityLimiter(1)
@@ -78,7 +80,7 @@ class NewerMirrorTracker:
         )
 
     def mark_disks_unread(self, disks: Collection[str]) -> None:
-        """Mark the disks that are configured at startup as unread."""
+        """Record that the disks that are configured at startup have not been checked for mirrors yet."""
         for disk in disks:
             if (old := self._records.get(disk, _DriveRecord())).index is None:
                 self._records[disk] = _DriveRecord(self._index_at_start, time.time(), old.ahead)
@@ -89,7 +91,7 @@ class NewerMirrorTracker:
         self._records = {name: one for name, one in self._records.items() if name in disks}
 
     def is_unread(self, disk: str) -> bool:
-        """Return whether the drive has not been read yet, or may still be recorded as unread in the file."""
+        """Return whether the drive has not been checked for mirrors yet, or the saved state may still say so."""
         return disk in self._unread_in_file or disk in _unread_drive_names(self._records)
 
     def is_mirror_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
@@ -99,9 +101,11 @@ class NewerMirrorTracker:
         return last_index > known or any(Path(one).name == mirror.name for one in record.ahead)
 
     def record_matching_mirror(self) -> None:
-        """Stop waiting for the drives missed in this run, because a mirror on another drive matches the journal.
+        """Stop waiting for the drives that could not be read since this process started, because a mirror on another
+        drive matches the journal.
 
-        Drives that were missed in earlier runs are still awaited, because the match proves nothing about those runs.
+        Drives that earlier processes could not read are still awaited, because the match proves nothing about those
+        runs.
         """
         for disk in self._missed_now & self._records.keys():
             self._records[disk] = replace(self._records[disk], awaited_since_s=None)

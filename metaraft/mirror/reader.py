@@ -48,8 +48,8 @@ class _MirrorSegment(NamedTuple):
             raise _mirror_damaged_error(self.file, f"its log has an invalid record at byte {start}")
 
     def find_recent_write_offset(self) -> int:
-        """Return the offset at which one of the last writes starts, so that the end can be read without reading
-        everything."""
+        """Return the offset at which one of the last writes to the mirror's log starts, so that the end of the log can
+        be read without reading all of it."""
         back = MIB // 16
         while back < self.size:
             if (proof := self.header.codec.find_sync_proof(self.read, self.size - back, self.size)) is not None:

@@ -140,7 +140,8 @@ class MirrorWriter:
         self._journal = journal
         self._pending: list[Entry] = []
         self._pending_bytes = 0
-        # Strongest effect of the pending entries; forces a first write, which cancels the last SEAL.
+        # Strongest effect of the pending entries. CHANGES forces a first write, so the log stops ending with a clean
+        # stop.
         self._effect = EntryEffect.CHANGES
         self._setup = b""
         self._writing = trio.Lock()
@@ -159,7 +160,8 @@ class MirrorWriter:
         return 0.0 if is_current else trio.current_time() - self.current_at
 
     def may_have_erased_between(self, first: int, last: int) -> bool:
-        """Return whether an entry after index `first`, up to index `last`, may have erased something."""
+        """Return whether a log entry after index `first`, up to index `last`, may have erased data, such as an
+        encryption key, that the mirror still contains."""
         return self._erased_to > first or self._last_read_index < last
 
     async def truncate_torn_write(self) -> None:
@@ -189,7 +191,7 @@ class MirrorWriter:
                 self._setup = setup
             if seal:
                 self.is_sealed = True
-                # A separate write, which proves that the previous write is complete.
+                # Write the SEAL record separately, so that it proves that the previous write is complete.
                 await self._write_pending_entries(RecordKind.SEAL)
 
     async def update_metadata(self, **changes: object) -> None:

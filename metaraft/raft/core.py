@@ -45,11 +45,11 @@ type State = Literal["follower", "candidate", "leader"]
 
 _STATES: dict[int, State] = {FOLLOWER: "follower", CANDIDATE: "candidate", LEADER: "leader"}
 
-_RECENT_APPENDS = 8  # how many appends after a read round still count as "recent"
+_RECENT_APPENDS = 8  # for this many appends after a ReadIndex round, heartbeat responses are processed without delay
 
 HUNG_SYNC_S = 10.0
-"""The sync duration above which a disk counts as hung. Its member then stops sending `SlowSync` messages, so that the
-other members continue without it."""
+"""The sync duration above which a disk counts as hung. Its member then stops sending `SlowSync` keep-alive messages, so
+that the other members continue without it."""
 
 
 class CoreStatus(msgspec.Struct, frozen=True):
@@ -178,10 +178,10 @@ class RaftCore:
         )
 
     def commit_synced_entries(self) -> int:
-        """Advance the leader's commit index after a journal sync, counting its own synced entries, and return the
-        index.
+        """Advance the leader's commit index after a journal sync, counting its own synced entries, and return the new
+        commit index.
 
-        This saves a step if the leader is the only voter.
+        If the leader is the only voter, this commits its entries without another call of `step`.
         """
         if self._log.dirty:
             raise BrokenInvariant("the leader tried to commit entries that it has not synced")
@@ -235,15 +235,16 @@ class RaftCore:
             peer.is_paused = slot in slots
 
     def set_idle(self, is_idle: bool) -> None:
-        """Switch idle mode on or off.
+        """Switch the leader's idle mode on or off.
 
-        An idle leader sends fewer heartbeats, and every second heartbeat is a `SlowSync`, which needs no response. The
-        election timeouts do not change, so failover takes no longer.
+        An idle leader sends fewer heartbeats, and every second heartbeat is a `SlowSync` keep-alive message, which
+        needs no response. The election timeouts do not change, so failover takes no longer.
         """
         self._member.is_idle = is_idle
 
     def record_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
-        """Record that a slow sync is delaying the next step, and return the `SlowSync` messages to send immediately.
+        """Record that a slow disk sync is delaying the next Raft step, and return the `SlowSync` keep-alive messages to
+        send to the other members immediately.
 
         Call this once per heartbeat interval while the sync lasts.
         """
@@ -287,8 +288,8 @@ class RaftCore:
         return self._member.sequence
 
     def majority_responded_after(self, change: Change, sequence: int) -> bool:
-        """Return whether the voters that responded to an append numbered above `sequence` would be a majority after
-        `change`."""
+        """Return whether the voters that responded to an AppendEntries with a sequence number above `sequence` would be
+        a majority after the membership change `change`."""
         member = self._member
         after = member.membership.with_change(change, 0)
         responded = {member.slot, *(slot for slot, peer in member.peers.items() if peer.confirmed > sequence)}
@@ -343,7 +344,7 @@ class RaftCore:
             has_reads = self._reads.waiting is not None or self._reads.open is not None
             if keeps_term:
                 member.send_appends(for_reads=has_reads and self._advance_read_rounds(confirmed))
-            # Only a sole voter can elect itself in one step; it sends appends from the next step on.
+            # Only a sole voter can win an election within one step; it starts replicating in the next step.
             elif member.majority > 1:
                 raise BrokenInvariant(
                     f"the member in slot {member.slot} became leader of term {member.term} before that term was synced"

@@ -149,7 +149,7 @@ class Elector(syncobj.SyncObj):
             self._campaign(transferred=False)
 
     def _campaign(self, *, transferred: bool) -> None:
-        """Make PySyncObj start an election in the tick of this step."""
+        """Make PySyncObj start an election when its timers run (`tick`) in the current Raft step."""
         self._pre_votes = None
         self._votes = {self.slot}
         self._request_votes_at = 0.0
@@ -215,7 +215,7 @@ class Elector(syncobj.SyncObj):
             and self._is_member
             and not self._has_live_leader()
             and self._is_log_up_to_date(message.last_index, message.last_term)
-            # Rejects a forked cluster, which may have a higher term and a shorter log.
+            # Rejects a candidate from a diverged copy of the cluster, which may have a higher term and a shorter log.
             and message.last_index >= self._SyncObj__raftCommitIndex
         )
         self.outbox.queue_message(

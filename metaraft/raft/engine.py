@@ -37,11 +37,11 @@ from metaraft.raft.progress import FollowerProgress
 from metaraft.raft.pysyncobj_adapter import Node, clock
 
 _IDLE_HEARTBEAT_FRACTION = 0.28
-"""The heartbeat interval of an idle leader, as a fraction of the tightest timeout that depends on heartbeats.
+"""The heartbeat interval of an idle leader, as a fraction of the shortest timeout that depends on heartbeats.
 
-With this value, a heartbeat arrives before a notice for direct reads expires, and after about half of the shortest
-election timeout. Only every second heartbeat gets a response, so responses arrive after about half of
-`leader_fallback_s`.
+With this value, a heartbeat arrives before the Raft state that a member publishes for direct reads expires, and after
+about half of the shortest election timeout. Only every second heartbeat gets a response, so responses arrive after
+about half of `leader_fallback_s`.
 """
 
 _ROUND_TRIP = attrgetter("round_trip_s")
@@ -59,7 +59,8 @@ class RaftEngine(Elector):
     _transfer_until = 0.0
     _won_term: int | None = None
     _noop_index = 0
-    _heartbeat_commit: int | None = None  # commit index in the last heartbeat; None if that was a SlowSync
+    # Commit index sent in the last heartbeat; None if it was only a `SlowSync` keep-alive.
+    _heartbeat_commit: int | None = None
 
     # ---- state
 
@@ -258,8 +259,8 @@ class RaftEngine(Elector):
                 self._on_slow_sync(node, message)
 
     def _on_slow_sync(self, node: Node, message: SlowSync) -> None:
-        """Handle a `SlowSync` by restarting the timeouts that wait for its sender. The message confirms no entry and no
-        read."""
+        """Handle a `SlowSync` keep-alive message by restarting the timeouts that wait for its sender. The message does
+        not acknowledge any log entry, and does not confirm any read."""
         if message.term < self.term:
             return
         if self.state != LEADER:
@@ -397,8 +398,8 @@ class RaftEngine(Elector):
     # ---- overrides that PySyncObj calls
 
     def _SyncObj__applyLogEntries(self) -> bool:  # noqa: N802
-        """Do nothing, because the caller applies entries from the journal. False means that no appends need to be
-        sent."""
+        """Do nothing, because the Raft core's caller applies the entries from the journal. The result False means to
+        PySyncObj that no AppendEntries need to be sent."""
         return False
 
     def _checkCommandsToApply(self) -> None:  # noqa: N802

@@ -37,11 +37,12 @@ MEMBERSHIP_CHANGE_PREFIX = b"\xc1"
 commands does."""
 
 LAG_ENTRIES_MAX = 64
-"""The most entries by which a member may lag and still be promoted or made the leader. This is two or three syncs."""
+"""The most log entries by which a member may lag and still be promoted or made the leader. A member writes this many
+entries in two or three disk syncs."""
 
 RETIRED_INCARNATIONS_MAX = 16
-"""How many replaced incarnations are remembered for each slot. An older incarnation is treated as unknown, so its votes
-do not count."""
+"""How many ids of replaced members (incarnations) are remembered for each Raft slot. An older id is treated as unknown,
+so its votes do not count."""
 
 INCARNATION_DIGITS = 32
 
@@ -56,7 +57,8 @@ RESIZE_LEVEL = 3
 
 
 def is_incarnation(text: str) -> bool:
-    """Return whether the text is a valid incarnation id, which consists of `INCARNATION_DIGITS` hex digits."""
+    """Return whether the text is a valid incarnation (the id of a member's data), which has `INCARNATION_DIGITS` hex
+    digits."""
     return len(text) == INCARNATION_DIGITS and not set(text) - set("0123456789abcdef")
 
 
@@ -156,7 +158,8 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         return self.is_assigned(slot, incarnation) and self.assignments[slot].voter
 
     def is_retired(self, slot: int, incarnation: str) -> bool:
-        """Return whether this incarnation was replaced or its slot was removed."""
+        """Return whether the member with this incarnation (the id of its data) was replaced, or its slot was
+        removed."""
         if slot in self.assignments:
             return incarnation in self.assignments[slot].retired
         return slot in self.removed
@@ -323,7 +326,7 @@ def _check_removal_allowed(
     responding = after.voters & {progress.leader, *progress.matches}
     if len(responding) >= after.majority:
         return None
-    # Unavailable can be retried: unresponsive members may come back.
+    # Refused if too few voters would remain; otherwise Unavailable, because unresponsive voters may come back.
     kind = Refused if len(after.voters) < after.majority else Unavailable
     return kind(
         "CostsQuorum",

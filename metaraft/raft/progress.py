@@ -106,8 +106,8 @@ class FollowerProgress:
             self._drop_oldest_inflight()
 
     def handle_response(self, answer: AppendResponse, log: Log, now: float) -> bool:
-        """Update the progress from a response of this term. Return False, changing nothing, if it matches no open
-        append."""
+        """Update the follower's progress from its response in this term. Return False, changing nothing, if the
+        response matches no AppendEntries that awaits one."""
         for sent in self._inflight:
             if sent.sequence == answer.sequence:
                 break

@@ -58,7 +58,7 @@ class Clock:
 
 
 class _NoPickle:
-    """A stand-in for the pickle module that raises on any use, because PySyncObj must never reach pickle."""
+    """A replacement for the pickle module that raises on any use, because PySyncObj must never call pickle."""
 
     def __getattr__(self, name: str) -> NoReturn:
         raise BrokenInvariant(
@@ -141,8 +141,8 @@ class PySyncObjJournal:
         return self._log.voted_for
 
     def getRaftCommitIndex(self) -> int:  # noqa: N802 (the library's name)
-        """Return the initial commit index: the applied index, which is the highest index known to be committed at
-        startup."""
+        """Return the commit index with which PySyncObj starts: the applied index, which is the highest index known to
+        be committed at startup."""
         return self._applied
 
     def onOneSecondTimer(self) -> None:  # noqa: N802 (the library's name)

@@ -165,7 +165,8 @@ class ScannedLog:
                 )
 
     def landmarks(self, committed: LogPosition | None = None) -> list[Landmark]:
-        """Return landmarks for the start and the end of each term, up to the entry `committed` or else the last entry.
+        """Return fingerprints (landmarks) of the entries at the start and the end of each term, up to the entry
+        `committed` or else the last entry.
 
         Entries before a gap or a snapshot are left out, because they may never have been committed. Raises the same
         errors as `EntrySpan.entries`.
@@ -196,7 +197,8 @@ class ScannedLog:
 
 
 class HistoryEvidence(NamedTuple):
-    """The evidence of the history of a member, a mirror or a backup: some of its committed entries, and its log."""
+    """What is known about the Raft history of a member, a mirror or a backup: fingerprints of some committed entries,
+    and its log."""
 
     committed: Sequence[Landmark]
     log: ScannedLog
@@ -209,8 +211,8 @@ class HistoryEvidence(NamedTuple):
         return self._has_conflicting_data(other) or other._has_conflicting_data(self)
 
     def _has_conflicting_data(self, other: "HistoryEvidence") -> bool:
-        """Return whether this log has an entry with the index and term of one of `other`'s landmarks, but with
-        different data."""
+        """Return whether this log has an entry with the same index and term as one of `other`'s committed entries, but
+        with different data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):
             for span in (each for each in self.log.spans if each.contains(LogPosition(one.term, one.entry))):
                 return histories_conflict([one, *map(landmark_for_entry, span.entries(one.entry, one.entry))])

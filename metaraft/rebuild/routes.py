@@ -33,7 +33,7 @@ class ReplayRoute(NamedTuple):
         return self.end, self.start
 
     def entries(self) -> Iterator[Entry]:
-        """Yield the entries of the route in order.
+        """Yield the log entries from `start` to `end`, in order.
 
         Raises Corrupt if a file has changed since it was scanned, and OSError if it cannot be opened.
         """
@@ -42,7 +42,8 @@ class ReplayRoute(NamedTuple):
 
 
 def find_longest_route(spans: Sequence[EntrySpan], start: LogPosition) -> ReplayRoute:
-    """Return the route from `start` to the highest log position that the spans reach without a gap. Does no I/O.
+    """Return the longest continuous sequence of log entries that `spans` provide after the position `start`. Does no
+    I/O.
 
     Damage before `start` does not matter.
     """

@@ -78,8 +78,8 @@ def consistent_log_spans(sources: Sequence[MetadataSource], preferred: MetadataS
 
 
 def entries_without_membership_changes(route: ReplayRoute) -> Iterator[Entry]:
-    """Yield the log entries along a route. Membership changes are replaced by empty entries, because the recovered
-    cluster has its own members."""
+    """Yield the log entries of `route`. Membership changes are replaced by empty entries, because the recovered cluster
+    has its own members."""
     return (
         Entry(one.index, one.term, b"") if one.data[:1] == MEMBERSHIP_CHANGE_PREFIX else one for one in route.entries()
     )

@@ -95,7 +95,8 @@ class MetadataSource:
     log: ScannedLog = field(default_factory=lambda: ScannedLog("", ""))
     landmarks: tuple[Landmark, ...] = ()
     is_fork: bool = False
-    """Whether this source is from a fork: its log history differs from that of most other sources."""
+    """Whether this source is from a fork (a copy of the cluster that has run on its own): its log history differs from
+    that of most other sources."""
 
     @property
     def database(self) -> Path:

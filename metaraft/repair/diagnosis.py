@@ -110,7 +110,8 @@ def _verify_database(found: DatabaseDiagnosis, folder: Path, stamp: Stamp, bytes
             verify_all_rows(txn)
     if stop is None or found.applied is None:
         return found
-    # The member ran after its stamp file was copied, or was run by an earlier release.
+    # The database is newer than the recorded clean stop: the member ran after that record was copied, or an earlier
+    # release ran it.
     if found.applied.entry > stop.applied:
         return replace(found, is_copy=stamp.was_database_replaced(folder))
     if stop.digest:
@@ -156,7 +157,8 @@ def describe_file_problem(database: DatabaseDiagnosis, journal: JournalDiagnosis
 
 
 def list_usable_mirrors(config: Config, disk: ChunkdConfig) -> list[Mirror]:
-    """Return this cluster's mirrors on a disk, except those whose history the cluster has abandoned."""
+    """Return this cluster's mirrors on a disk, except those with entries that their member has lost and has since run
+    without."""
     with suppress(OSError):
         own = [
             one for one in find_mirrors(config.unresolved_path(disk.directory)) if one.cluster_id == config.cluster_id

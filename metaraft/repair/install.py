@@ -43,7 +43,7 @@ def create_rebuilt_journal(
 
 
 def install_rebuilt_files(folder: Path) -> None:
-    """Replace a member's files with the complete rebuilt files in the draft directory of its folder."""
+    """Replace a member's files with the complete rebuilt files from the work directory `mending/` in its folder."""
     with stamp.database_file_path(folder / DRAFT_FOLDER).open("rb") as file:
         Disk().fsync(file.fileno())
     sync_directory(folder / DRAFT_FOLDER / "store")
@@ -53,8 +53,8 @@ def install_rebuilt_files(folder: Path) -> None:
 
 
 def finish_interrupted_install(folder: Path) -> None:
-    """Complete an interrupted `install_rebuilt_files`, or delete an unfinished draft. The caller must hold the
-    journal's lock."""
+    """Complete an interrupted `install_rebuilt_files`, or delete rebuilt files that are incomplete. The caller must
+    hold the journal's lock."""
     shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
     if not (ready := folder / READY_FOLDER).exists():
         return

@@ -161,8 +161,8 @@ def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members:
 
 
 def _is_proven_complete(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> bool:
-    """Return whether the files prove that nothing was acknowledged after `end`; for a copy, up to the start of the
-    copying."""
+    """Return whether the surviving files prove that no write after the log position `end` was acknowledged. For a
+    copied folder, only writes from before the copying began count."""
     if len(members) > 1 or members[0].database.is_copy:
         return 2 * sum(log.has_end for log in surviving.journals.values()) > len(members)
     log, stop = surviving.journals[members[0].node.slot], read_stamp(members[0].folder).stop
@@ -196,8 +196,8 @@ def _describe_missing_changes(
 
 
 def _is_journal_intact(journal: JournalDiagnosis, surviving: SurvivingFiles, slot: int, end: LogPosition) -> bool:
-    """Return whether a journal ends at `end` and all its entries are valid. Keeping such a journal lets the mirror
-    continue."""
+    """Return whether a journal ends at `end` and all its entries are valid. If such a journal is kept, the mirror needs
+    no new full copy."""
     first = LogPosition(0, journal.first_index)
     return journal.end == end and join_spans(surviving.journals[slot].spans, first, end) is not None
 

@@ -94,8 +94,8 @@ def repair_files_before_start(config: Config, node: MemberConfig) -> Iterator[No
 
 
 def record_member_start(folder: Path) -> Mended | None:
-    """Record in the stamp file that the member has opened its files, and return the record of its last repair, if
-    any."""
+    """Record in the member's state file (`stamp`) that the member has opened its files, and return the record of its
+    last repair, if any."""
     stamp = read_stamp(folder)
     with suppress(OSError):
         write_stamp(folder, replace(stamp, inode=read_inode_id(database_file_path(folder)), stop=None))
@@ -103,8 +103,8 @@ def record_member_start(folder: Path) -> Mended | None:
 
 
 def record_clean_stop(folder: Path, *, last_index: int, applied: int, used_bytes: int) -> None:
-    """Record a clean stop in the stamp file, after the member's files are closed. `last_index` is the last synced
-    entry."""
+    """Record a clean stop in the member's state file (`stamp`), after its files are closed. `last_index` is the last
+    synced entry."""
     with suppress(OSError), (file := database_file_path(folder)).open("rb") as opened:
         sync_file(opened)
         stop = CleanStop(
@@ -146,7 +146,8 @@ def _find_newest_mirror_position(config: Config) -> LogPosition:
         verify_small_mirrors(config)
         return max(read_mirror_end_positions(config).values(), default=LogPosition())
 
-    with suppress(TrilithError, OSError):  # safe to skip: the running member reports a mirror that is ahead
+    # Safe to ignore: the running member later reports any mirror that is newer than its journal.
+    with suppress(TrilithError, OSError):
         return run_in_child_process(check_mirrors, LogPosition, OTHER_DRIVES_TIMEOUT_S)
     return LogPosition()
 

@@ -56,7 +56,7 @@ class RebuildCandidate(NamedTuple):
 
 
 class RebuiltDatabase(msgspec.Struct, frozen=True):
-    """The membership and the state time of a database that has just been rebuilt."""
+    """The Raft membership and the cluster clock (state time) of a database that has just been rebuilt."""
 
     membership: Membership
     state_time_ms: int

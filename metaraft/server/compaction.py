@@ -39,10 +39,12 @@ COMPACTION_DELAY_S = 30.0
 RETRY_S = 600.0
 
 _SWITCH_LAG_ENTRIES_MAX = 64
-"""The number of entries by which the copy may lag when applying pauses for the switch to the copy."""
+"""The number of log entries by which the compacted copy of the database may still lag when applying is paused in order
+to switch to that copy."""
 
 _MAP_FACTOR = 4
-"""The minimum size of the copy's memory map, as a multiple of the old file's size, if the copy got a smaller map."""
+"""The minimum size of the compacted copy's memory map, as a multiple of the old database's used bytes. A map as large
+as the old database's map is always enough."""
 
 _ROUNDS_MAX = 20
 _SCANS_POLL_S = 0.1
@@ -79,7 +81,7 @@ class Compaction:
         return next((copy.index for copy in self._copier.copies if copy.purpose == "a compaction"), None)
 
     def maybe_start(self) -> None:
-        """Wake `run` if more than half of the file is free pages."""
+        """Wake the compaction task (`run`) if more than half of the database file is free pages."""
         if self._is_due():
             self._due.unpark()
 
@@ -119,7 +121,8 @@ class Compaction:
         return is_done
 
     def close(self) -> None:
-        """Close the second database: the copy before the rename, or the old file after it. Blocks."""
+        """Close the database that is not in use: the compacted copy if the switch to it has not happened, otherwise the
+        old file. Blocks."""
         if self._copy is not None:
             self._copy.close()
             self._copy = None
@@ -172,7 +175,7 @@ class Compaction:
         copy.preallocate()
         copy.sync()
         stamp = read_stamp(self._folder)
-        # Cleared, because a changed inode would make the folder look like a copy.
+        # Clear the recorded inode first: otherwise the next start would take the new file for a copied folder.
         write_stamp(self._folder, replace(stamp, inode=""))
         with translate_disk_errors():
             (self._work_folder / DATA_FILE).replace(self._file)

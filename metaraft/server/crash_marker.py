@@ -85,7 +85,8 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
     # Runs Trilith's own command.
     code = subprocess.run(check, check=False, preexec_fn=make_parent_death_hook()).returncode  # noqa: S603
     if code == RoleExit.CONFIG:
-        return RoleExit.DONE  # no database exists; the normal startup reports that, or installs a snapshot
+        # No database to check: the normal startup reports the missing database, or installs a snapshot.
+        return RoleExit.DONE
     if code > 0:
         return code
     if -code in CRASH_SIGNALS:

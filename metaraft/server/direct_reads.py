@@ -75,7 +75,8 @@ class DirectReads:
             self._notice = SharedMemory(NOTICE_BYTES)
 
     def publish_notice(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
-        """Write the member's current Raft state to the notice in shared memory.
+        """Write the member's current Raft state to shared memory (the "notice"), where direct readers on this host see
+        it.
 
         Call this before any Raft message is sent, and whenever more entries have been applied.
         """
@@ -156,8 +157,8 @@ class DirectReads:
         )
 
     async def serve_reader(self, request: Request, stream: TransferStream) -> None:
-        """Send a reader the database's location and the shared notice, and keep the connection open until either side
-        exits.
+        """Send a direct reader the database's location and the shared memory with this member's Raft state, and keep
+        the connection open until either side exits.
 
         Raises Refused if the caller is a chunk daemon (NotAClient) or direct reads are not possible here (NotDirect).
         """

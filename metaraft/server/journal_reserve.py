@@ -24,7 +24,7 @@ class JournalReserve:
         self._is_reserving = False
 
     def update(self, changes: int, now: float, *, is_full: bool) -> None:
-        """Update whether the reserve is in force.
+        """Decide whether background commands are refused in order to keep the journal's remaining space for deletes.
 
         `changes` is the state machine's change counter. `is_full` means that the journal cannot allocate more space.
         """
@@ -33,7 +33,8 @@ class JournalReserve:
         self._is_reserving = now > self._changed_at + self._quiet_s
 
     def check_command(self, envelope: bytes) -> Unavailable | None:
-        """Return an error if this is a background command that must wait to save journal space, otherwise None."""
+        """Return an error if this is a steward's background command that must wait in order to save journal space on a
+        full drive, otherwise None."""
         if not self._is_reserving:
             return None
         try:

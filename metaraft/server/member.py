@@ -234,9 +234,9 @@ class Member:
         """Serve until cancelled, and report the listening address through `task_status`.
 
         Raises, in exception groups: DiskFailed if the drive fails; BrokenInvariant or LostEntries if Raft's guarantees
-        are violated; StateDiverged if the rows differ from the other members' rows; IsFork if a majority has another
-        history; SlotLost if the member was replaced or removed; and RestartToInstall if a restart must install a
-        snapshot.
+        are violated; StateDiverged if the rows differ from the other members' rows; ForkDetected if a majority has
+        another history; MemberRetired if the member was replaced or removed; and RestartToInstall if a restart must
+        install a snapshot.
         """
         config, node = self._config, self._node
         with translate_disk_errors():  # a mismatch between journal and database is reported as a disk failure
@@ -431,9 +431,9 @@ class Member:
     def _handle_health_report(self, slot: int, body: bytes) -> None:
         report, membership = decode_member_report(body), self.ready_loop.status.membership
         self._reports.add(slot, report, trio.current_time(), wall_ms())
-        # Without delay, because any accepted command may use up the last free space.
+        # Evaluate the new report immediately, because any accepted command may use up the last free space.
         self._evaluate_health(self._build_health_report())
-        # Only voters' checksums are compared. A learner's rows come from a snapshot of ours, so they prove nothing.
+        # Only voters' row checksums are compared. A learner's rows were copied from a voter, so they prove nothing.
         if slot in membership.voters and is_from_current_incarnation(membership, slot, report):
             self._divergence.add_hash_points(slot, report.points, trio.current_time())
 
@@ -469,7 +469,7 @@ class Member:
             is_full = not can_preallocate(self._space.free, self.journal.preallocated.piece)
             self._reserve.update(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_compact_log()
-            # May skip a tick when idle, because a report stays valid for longer.
+            # An idle member may skip one interval, because its health report stays valid for longer than that.
             await sleep_until_poll(STATUS_EXCHANGE_INTERVAL_S, ticks=2)
 
     def _build_leader_status(self) -> LeaderUpdate:
@@ -491,7 +491,7 @@ class Member:
             status.needs_snapshot,
             self._retention.hold_start_indexes,
             self._retention.needed_from,
-            # No sources in a dispute: wrong rows must not spread to a second member.
+            # Offer no follower as a snapshot source while row checksums differ: wrong rows must not spread.
             () if dispute else self._reports.snapshot_sources(lags),
             self._slowdown.factor,
             status.commit,
@@ -500,7 +500,8 @@ class Member:
     def _build_health_report(self) -> MemberReport:
         journal, free = self.journal, self._space.free
         with translate_disk_errors():
-            preallocated = journal.preallocated  # also appears used up for a moment when a new segment starts
+            # This space also appears used up for a moment while a new segment starts.
+            preallocated = journal.preallocated
             used_up = self.store.preallocated.is_used_up or (
                 preallocated.is_used_up and not can_preallocate(free, preallocated.piece)
             )
@@ -607,7 +608,7 @@ class Member:
         with translate_disk_errors():
             async with self.compaction.lock:
                 durable = await trio.to_thread.run_sync(self.store.sync)
-        # Recomputed, because someone may have started to need entries during the sync.
+        # Recompute the index, because a member or a copy may have started to need older entries during the sync.
         self.ready_loop.schedule_log_compaction(min(needed_from(), highest, durable))
 
     # ---- client requests

@@ -155,7 +155,7 @@ class MembershipSync:
         """Keep checking, with a different member each time, that this member is still in the cluster. Runs until
         cancelled.
 
-        Raises SlotLost if this member was replaced or removed.
+        Raises MemberRetired if this member was replaced or removed.
         """
         while True:
             applied = self._store.membership
@@ -182,7 +182,7 @@ class MembershipSync:
         try:
             body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + MEMBERSHIP_POLL_S)
             return self.check_retired(decode_members(body).applied)
-        except (TrilithError, *UNDECODABLE):  # the next round tries another member
+        except (TrilithError, *UNDECODABLE):  # the next poll tries another member
             return None
 
     # ---- requests

@@ -34,11 +34,12 @@ from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
 
 COMPARE_INTERVAL_S = 1.0
-"""How often histories are compared while a fork or a lost entry may affect an election. Otherwise they are compared
-once per connection."""
+"""How often members compare their log histories while a forked cluster or a lost entry may affect an election.
+Otherwise they compare them once per connection."""
 
 COMPARE_TIMEOUT_S = 5.0
-"""The timeout of a history comparison. A conflict with a member also counts for this long after its last response."""
+"""The timeout for comparing log histories with another member. A conflict found with a member also stays in force for
+this long after that member's last response."""
 
 _EMPTY_ENTRIES_MAX = 8  # how far back to search for an entry with data; each election adds an empty entry
 
@@ -78,7 +79,7 @@ class PeerHistories:
 
     @property
     def forked_slots(self) -> tuple[int, ...]:
-        """The slots of the members whose history conflicted with this member's at the last comparison."""
+        """The slots of the members whose log history conflicted with this member's history at the last comparison."""
         return tuple(sorted(self._contradicted_at))
 
     @property
@@ -94,7 +95,8 @@ class PeerHistories:
 
     @property
     def may_be_fork(self) -> bool:
-        """Whether this member might be a fork, so that others should not rely on its membership.
+        """Whether this member might belong to a fork (a copy of the cluster that has run on its own), so that others
+        should not rely on its membership.
 
         That is the case if it has no leader, and either conflicts with another member or started too recently for a
         comparison.
@@ -117,7 +119,8 @@ class PeerHistories:
                 return True
 
     async def raise_if_fork(self, channels: Mapping[int, Channel]) -> None:
-        """Check that this member's history does not conflict with a majority, and raise IsFork if it does.
+        """Check that this member's log history does not conflict with a majority of the members, and raise ForkDetected
+        if it does.
 
         Before raising, it notifies the members of that majority, so that the status can report the fork. They may not
         have detected the conflict themselves.
@@ -183,7 +186,7 @@ class PeerHistories:
             slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with(theirs))
         )
         self._set_admitted(slot, is_same=is_same, history=theirs)
-        # A history that starts after our log ends may still be a fork.
+        # The peer's log starts after this member's log ends, so the peer may still be a fork.
         if not is_same or self._journal.last_index < theirs.first_entry:
             return
         self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])

@@ -74,7 +74,7 @@ def find_readable_index(
     possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.quorum_slots}
     certain = [index if slot in ends and term_at(index) == ends[slot].term else 0 for slot, index in possible.items()]
     least, most = (sorted(indexes)[-membership.majority] for indexes in (certain, possible.values()))
-    # Entries before the last membership change may have had a different majority.
+    # Answer only at or after the last membership change, because earlier entries may have had a different majority.
     return least if least == most >= membership.index else None
 
 
@@ -127,7 +127,8 @@ class ReadOnlyMember:
                 check_cluster(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
             self._journal_matches_database = journal.first_index - 1 <= applied <= journal.last_index
-            # With the marker, the mismatch only means that a snapshot is half installed.
+            # If the install marker exists, a mismatch of journal and database only means that a snapshot is half
+            # installed.
             if not self._journal_matches_database and not (folder / MARKER_FILE).exists():
                 code = "JournalBehindState" if applied > journal.last_index else "StateBehindJournal"
                 has = f"entries {journal.first_index} to {journal.last_index}"

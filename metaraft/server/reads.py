@@ -30,11 +30,11 @@ SERVE_TIME_SLICE_S = 0.004
 """How long answering reads may block the event loop at a time. This is far below the heartbeat interval."""
 
 WATCH_HOLD_S_MAX = 3.0
-"""The longest time that a watch is held open, even if slow syncs have extended its deadline. Its client may want to
-watch additional things by then."""
+"""The longest time that a watch (a long-polling query) is kept waiting, even if slow syncs have extended its deadline.
+Its client may want to watch additional things by then."""
 
 WATCH_DEADLINE_MARGIN_S = 0.4
-"""How long before its deadline a watch that has found no change is answered."""
+"""How long before its deadline a watch (a long-polling query) that has found no change is answered."""
 
 
 def check_query_size(query: bytes | None) -> None:
@@ -74,7 +74,7 @@ class ReadQueue:
 
     @property
     def has_confirmed_reads(self) -> bool:
-        """Whether any confirmed reads have not been answered yet."""
+        """Whether any reads for which a majority has confirmed this member's leadership have not been answered yet."""
         return bool(self._confirmed or self._held)
 
     def add(self, query: bytes | None, reply: Reply, *, deadline: float) -> bool:
@@ -101,8 +101,8 @@ class ReadQueue:
             self._confirmed.append((index, read))
 
     def handle_leadership_lost(self, leader: int | None) -> None:
-        """Refuse all unconfirmed and held reads, because this member has lost leadership. Confirmed reads stay
-        valid."""
+        """Refuse all unconfirmed reads and all watches that are waiting for a change, because this member has lost
+        leadership. Confirmed reads stay valid."""
         for read in itertools.chain(self._waiting, self._held, *self._rounds.values()):
             self._fail_read(read, not_leader_error(leader))
         self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
@@ -146,7 +146,8 @@ class ReadQueue:
     def finish_read(
         self, read: PendingRead, found: QueryAnswer | TrilithError, applied: int, now: float, state_time_ms: int
     ) -> None:
-        """Answer a read with its query result, or hold it if it is a watch that has found no change.
+        """Answer a read with its query result, or keep it waiting if it is a watch (a long-polling query) that has
+        found no change.
 
         `applied` is the index that the query has seen. If `found` is a Corrupt error, it is raised.
         """

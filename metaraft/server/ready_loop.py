@@ -55,7 +55,7 @@ IDLE_MARK_DELAY_S = 0.04
 record must be written within 50 ms."""
 
 SLOW_SYNC_MEMORY_S = 20.0
-"""How long a slow sync is remembered. After one slow sync, more are likely."""
+"""How long a member remembers and reports a slow disk sync, because more slow syncs are likely after the first."""
 
 STALLED_SYNC_S = 3.0
 """The sync duration above which the status reports a stalled drive. Followers with fast drives then elect another
@@ -68,14 +68,15 @@ PREVIEW_BYTES_MAX = 16 * SLICE_BYTES_MAX
 Reads wait `PREVIEW_AFTER_S` for the commit, and longer only if the backlog exceeds this size.
 """
 
-_SOON_S = 0.3  # a timer due within this time is "soon"; longer than the idle heartbeat interval
+_SOON_S = 0.3  # a timer is postponed only if it is due within this time; longer than the idle heartbeat interval
 _SOLE_VOTER_ROUND = -1  # round id for reads that a sole voter confirms itself; the core's ids are positive
 
 _log = get_logger("driver")
 
 
 class WakeEvent:
-    """An event that wakes one task. A `wake` before the wait is not lost, and several rings end only one wait."""
+    """An event that wakes one waiting task. A `wake` before the wait is not lost, and several `wake` calls end only one
+    wait."""
 
     def __init__(self) -> None:
         self._event = trio.Event()
@@ -100,13 +101,13 @@ class WakeEvent:
             timer.deadline = when
 
     def wake(self) -> None:
-        """Wake the task, now or at its next wait."""
+        """Make the task's current `wait` return, or its next `wait` if it is not waiting."""
         self._rings += 1
         self._event.set()
 
     async def wait(self, until: float) -> int:
-        """Wait for a `wake`, or until the time `until` on trio's clock, and return the number of rings. Always a
-        checkpoint."""
+        """Wait for a `wake`, or until the time `until` on trio's clock, and return the number of `wake` calls since the
+        last wait. Always a trio checkpoint."""
         if self._event.is_set():
             await trio.lowlevel.checkpoint()
         else:
@@ -356,8 +357,8 @@ class ReadyLoop:
             reply.error(not_leader_error(self.status.leader))
 
     def maybe_promote_learner(self) -> None:
-        """Promote a joining member if one is ready. The CLI command that added the member may have exited before
-        that."""
+        """Promote a newly added member to a voter if it has caught up, because the CLI command that added it may have
+        exited without doing so."""
         if promotion := next_promotion(self.status.membership, self.replication_lag()):
             self.change_members(promotion, DiscardedReply())
 
@@ -596,7 +597,7 @@ class ReadyLoop:
     def _answer_reads_for_time_slice(self) -> bool:
         is_stuck = self._is_database_stuck and self.reads.has_confirmed_reads
         if is_stuck and self._journal.estimate_bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
-            # Under the sync watch, because it may block on uncached pages.
+            # Run under the monitor for slow syncs, because this call may block on uncached pages.
             return self._watch.call(self._answer_from_preview)
         reads, applied = self.reads, self.applier.applied
         more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())

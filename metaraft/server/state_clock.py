@@ -61,7 +61,7 @@ class StateClock:
         self._read_ms: int | None = None  # monotonic time up to which log entries may already account for elapsed time
 
     def follow_leader(self, state_time_ms: int, now: float) -> None:
-        """Set this clock to the leader's state time, even if that moves it backwards."""
+        """Set this follower's cluster clock (state time) to the leader's value, even if that moves it backwards."""
         self._set(state_time_ms * 1000, now)
 
     def start_leading(self, floor_ms: int, now: float, wall_ms: int) -> None:
@@ -87,7 +87,8 @@ class StateClock:
         return ClockReading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
 
     def stamp(self, now: float, wall_ms: int) -> int:
-        """Advance the leader's state time to now and return it, in milliseconds. The result never decreases."""
+        """Advance the leader's cluster clock (state time) to now and return it, in milliseconds. The result never
+        decreases."""
         before, self._now = self._now, self._monotonic_with_suspension(now)
         elapsed_us = max(0, round((self._now - before) * 1e6))
         at_us = self._at_us + elapsed_us
@@ -96,12 +97,13 @@ class StateClock:
         return self._at_us // 1000
 
     def extrapolate(self, now: float) -> int:
-        """Return the last stamp plus the time since then, which is how clients compute state time. Cheaper than
-        `stamp`."""
+        """Return the last result of `stamp` plus the time elapsed since, which is how clients compute the cluster clock
+        (state time). Cheaper than `stamp`."""
         return self._at_us // 1000 + int((now + self._slept - self._now) * 1000)
 
     def estimate(self, now: float) -> int:
-        """Return a follower's estimate of state time in milliseconds, or 0 before the first message from a leader."""
+        """Return a follower's estimate of the cluster clock (state time) in milliseconds, or 0 before the first message
+        from a leader."""
         return (self._at_us + self._elapsed_us(now)) // 1000 if self._known else 0
 
     def _elapsed_us(self, now: float) -> int:

@@ -164,8 +164,8 @@ class MemberLogic:
         return True
 
     def has_waiters_up_to(self, index: int) -> bool:
-        """Return whether a client may be waiting for an entry up to `index`. No client waits for a new leader's
-        backlog."""
+        """Return whether a client may be waiting for a log entry up to `index`. No client waits for the entries that a
+        new leader has inherited from earlier terms."""
         return self.commits.has_waiters_up_to(index) or self.changes.has_change_in_log
 
     def handle_executed_entries(self, done: Iterable[ExecutedEntry]) -> None:
@@ -201,7 +201,8 @@ class MemberLogic:
             self.clock.start_leading(self._last_state_time_ms(), now, wall_ms)
 
     def _last_state_time_ms(self) -> int:
-        """Return the state time of the last batch in the log. It is the highest, because state time never decreases."""
+        """Return the cluster clock (state time) of the last batch in the log. It is the highest, because that clock
+        never goes back."""
         for index in range(self._journal.last_index, self._database.applied, -1):
             data = self._journal.entry(index).data
             if is_command_batch(data):

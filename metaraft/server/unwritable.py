@@ -116,7 +116,7 @@ def _try_write(journal: Path, needed_bytes: int) -> OSError | None:
     """
     disk, trial = Disk(), journal / f"room{SUFFIX}{TEMPORARY_SUFFIX}"
     try:
-        # The trial must not use up the last free bytes that other files need.
+        # The test write must not use up the last free bytes that other files need.
         if disk.available_bytes(journal) < needed_bytes:
             return OSError(errno.ENOSPC, "too little free space")
         fd = disk.create(trial)

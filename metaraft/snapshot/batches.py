@@ -75,7 +75,7 @@ class BatchReader:
             bytes_left -= len(key) + len(value or b"") + _CHANGE_BYTES
         is_current, self.row_bytes = is_all and not self.changed, 0
         rows = self._read_next_rows(ordered, bytes_left) if is_current and start != MAX_KEY else []
-        # Recopies the member-local rows, whose changes are not tracked.
+        # The last batch copies the unreplicated rows again, because their changes are not tracked.
         if is_last := is_current and self._position == MAX_KEY:
             changes += takewhile(lambda row: row[0][0] == Kind.LOCAL and row[0] < start, txn.cursor())
         share = min(1.0, self._rows / txn.stat()["entries"]) if self._position != MAX_KEY else 1.0

@@ -85,7 +85,7 @@ class DatabaseCopier:
         """Pause as long as the throttle and the rate limit require, after a step that started at `began` and copied
         `size` bytes."""
         now = trio.current_time()
-        # Capped at 1 s, because a longer step was interrupted rather than busy.
+        # Capped at 1 s, because a step that took longer was paused rather than working.
         until = now + yields * (self._slowdown() - 1) * min(now - began, 1.0)
         if self._bytes_per_s is not None and size:
             self._allowed_at = max(self._allowed_at, began) + size / max(1, self._bytes_per_s)
@@ -107,7 +107,7 @@ class DatabaseCopy:
         self.fraction_done = 0.0
         """The fraction of the current step (copy, check or send) that is done."""
         self.index = copier.store.applied
-        """The lowest log index at which the finished copy can be."""
+        """The lowest applied log index that the finished database copy can have."""
         self.size = 0
         """The number of bytes written to the file so far."""
         self.has_changes = False
@@ -132,7 +132,7 @@ class DatabaseCopy:
         return SnapshotInfo(stored.cluster_id, stored.index, stored.term, stored.set_hash.hex(), last.size, digest)
 
     async def send_batches(self, batch_bytes: int, take: Callable[[bytes], Awaitable[None]]) -> None:
-        """Stream the copy by calling `take` with each encoded `Batch`. Errors from `take` propagate."""
+        """Stream the database copy by calling `take` with each encoded `RowBatch`. Errors from `take` propagate."""
         async with self._start_worker("", batch_bytes, math.inf) as (run, spool):
             await self._copy_all_batches(run, spool, batch_bytes, take)
 
@@ -186,9 +186,10 @@ class DatabaseCopy:
 
 
 async def _run_unless_spool_failed(spool: ChangedKeySpool, run: _RunRequest, request: Request) -> Result:
-    """Run a request, but raise the spool's error instead if the copy has failed meanwhile.
+    """Run one request of a database copy, but raise the error of the changed-key queue `spool` instead if the copy has
+    failed meanwhile.
 
-    After a compaction, the child may have read another file, so neither its result nor its error is valid.
+    After a compaction, the child process may have read another file, so neither its result nor its error is valid.
     """
     try:
         return await run(request)

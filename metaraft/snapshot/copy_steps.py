@@ -69,7 +69,7 @@ class Hash(msgspec.Struct, frozen=True, tag=True):
 
 
 class Copied(msgspec.Struct, frozen=True, tag=True):
-    """The result of a `Read` request, with the main fields of the `Batch` that was copied.
+    """The result of a `Read` request, with the main fields of the `RowBatch` that was copied.
 
     `has_backlog` means that some of the given keys have not been reread yet. Either `batch` has the encoded batch, or
     `size` has the size of the file.
@@ -164,8 +164,8 @@ class CopyWorker:
 
 
 def _open_source_database(directory: Path, table: int | None) -> Tree:
-    # Keep a spare transaction, which holds on to its reader slot. Acquiring a slot needs a lock, which a paused process
-    # could be holding.
+    # Keep a spare transaction, so that its LMDB reader slot stays allocated. Acquiring a slot needs a lock, which a
+    # paused process could be holding.
     with translate_lmdb_errors(directory), folder_with_lock_table(directory, table) as linked:
         env = lmdb.open(
             str(linked),

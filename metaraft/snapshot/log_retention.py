@@ -66,7 +66,8 @@ class RetentionLimits(NamedTuple):
 
 
 class _LogHold(NamedTuple):
-    """A hold on the log for a member that is catching up: entries from `start` on are retained until the time `until`.
+    """A retention of the log for a member that is catching up from a snapshot: entries from `start` on are kept until
+    the time `until`.
 
     `lag` is the member's smallest lag since it installed the snapshot.
     """
@@ -110,7 +111,7 @@ class LogRetention:
         }
 
     def update_as_leader(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
-        """On the leader, create, extend and release the holds on the log for members that need a snapshot.
+        """On the leader, start, extend and end the retention of log entries for members that need a snapshot.
 
         The leader's log begins at `first_index`. `lags` has the number of entries that each responding member lacks, by
         slot.

@@ -42,8 +42,8 @@ PIECE_BYTES_MAX = MIB
 """The most bytes of a snapshot that one request can read. This is also the size of a batch of rows."""
 
 PIECES_AHEAD, PIECES_BEHIND = 4, 10
-"""How many batches are kept in memory after and before the last requested one. A requester may request a batch again if
-it has not written it yet."""
+"""How many batches of a snapshot are kept in memory after and before the last requested batch. The receiving member may
+request a batch again if it has not written it yet."""
 
 _BAD_REQUEST = "BadCopyRequest"
 _log = get_logger("metaraft")

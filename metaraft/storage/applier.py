@@ -80,8 +80,8 @@ LINGER_ENTRIES_MAX = 32
 reads of their keys have to go to the leader."""
 
 TRANSACTION_OPEN_S = 0.05
-"""How long the leader's write transaction stays open for additional entries. Watches of feeds have to wait until it
-ends."""
+"""How long the leader's database write transaction stays open for additional log entries. Long-polling reads of change
+feeds have to wait until it ends."""
 
 LARGE_TRANSACTION_BYTES_MIN = 32 * 1024
 """The transaction size, in bytes of entries, from which the leader commits in a thread, so that it can propose more
@@ -92,12 +92,12 @@ FULL_DISK_RETRY_S = 1.0
 interval."""
 
 _SYNCS_PER_COMMIT_MAX = 4
-"""The most syncs that one commit counts as when the disk's speed is estimated. A commit counts once for each group of
-entries in it."""
+"""When the disk's sync time is estimated, a database commit counts as one sync for each group of log entries in it, but
+as at most this many syncs."""
 
 _SOLE_VOTER_OPEN_FACTOR = 3
-"""How many times longer a sole voter's transaction stays open, because each of its commits also costs thread
-switches."""
+"""How many times longer the database transaction stays open on a cluster's only voter than on other leaders, because
+each of its commits also costs thread switches."""
 
 _OBJECT_WRITES = frozenset({PutObject, PutPart, DeleteObject, AddHolders})
 
@@ -157,8 +157,8 @@ class _WorkKind(Enum):
     HEAVY = auto()
     LIGHT = auto()
     OBJECT_WRITES = auto()
-    """Light object writes whose effect only queries see. Unlike a new feature level or member, they need not be
-    committed immediately."""
+    """Cheap object writes whose effect is visible only to queries. Unlike a new feature level or member, they need not
+    be committed to the database immediately."""
     MANY_OBJECT_WRITES = auto()
     """Like OBJECT_WRITES, but too many to execute on the event loop."""
 
@@ -169,8 +169,8 @@ _STAYING_OPEN = frozenset({_WorkKind.OBJECT_WRITES, _WorkKind.MANY_OBJECT_WRITES
 
 @dataclass(slots=True)
 class _Transaction:
-    """The progress of an open transaction: its last executed index, the size of its entries, and its number of
-    slices."""
+    """The progress of an open database transaction: its last executed log index, the size of its entries, and the
+    number of groups (`slices`) in which they were executed."""
 
     last: int
     size: int
@@ -446,10 +446,10 @@ class Applier:
         return entries, size, _classify_work(entries, size)
 
     def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Execute the entries on the event loop, under the sync watch.
+        """Execute the entries on the event loop, under the monitor for slow syncs (`SyncWatch`).
 
-        The first uncached pages can block the event loop. The watch then notifies the other members that this one is
-        running.
+        The first uncached pages can block the event loop. The monitor then notifies the other members that this member
+        is still running.
         """
         execute = partial(self._pages.call_and_record_faults, self._database.execute, entries)
         results: list[list[bytes]] = self._watched(execute)

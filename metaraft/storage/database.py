@@ -73,17 +73,17 @@ _CANNOT_PREALLOCATE = 1 << 62
 _READER_LIST_LINE = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)
 
 VERIFICATION_VALID_S = 0.05
-"""How long writes rely on an earlier verification of their pages.
+"""How long write transactions may rely on an earlier integrity check of the database pages that they touch.
 
 Each commit rewrites the same few pages, and would otherwise verify them again. This time covers tens of commits, and is
 too short for a page to be evicted from memory.
 """
 
 ORIGIN_INDEX = 2
-"""The applied index of a database that was created from a snapshot (an `DatabaseOrigin`).
+"""The applied index of a database that was created from a snapshot (a `DatabaseOrigin`).
 
-No log contains the rows of such a database, so no log may start at entry 1, as the log of a new empty member does. With
-this index such a member lags too far, and fetches a snapshot.
+No log entry contains the initial rows of such a database, so they cannot be replicated from entry 1, where the log of a
+new empty member starts. With this index an empty member lags too far for the log, and fetches a snapshot.
 """
 
 
@@ -346,8 +346,7 @@ class Store:
 
     @property
     def has_open_readers(self) -> bool:
-        """Whether any long-running reader of the database is open: a `reader`, a `open_preview` or a `open_for_copy`
-        copy."""
+        """Whether any long-running read transaction is open: one from `reader`, `open_preview` or `open_for_copy`."""
         return bool(self._open_readers)
 
     @contextlib.contextmanager
@@ -585,7 +584,7 @@ class Store:
     def summarize(self) -> StoreSummary:
         """Return a summary of the database's current state. This is cheap."""
         with translate_lmdb_errors(self._directory):
-            # Excludes the landmarks row, so that the count matches that of earlier releases.
+            # Excludes the row with the log entry fingerprints, so that the count matches that of earlier releases.
             rows = self._env.stat()["entries"] - bool(self.landmarks)
         return StoreSummary(
             applied=self.applied,
@@ -607,7 +606,7 @@ class Store:
 
     @contextlib.contextmanager
     def open_for_copy(self) -> Iterator[tuple[Tree, ChangedKeySpool]]:
-        """Yield the database's tree for copying, and a spool that records the keys which later commits change.
+        """Yield the database's B-tree for copying, and a queue that records the keys which later commits change.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
         """

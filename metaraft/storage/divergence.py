@@ -22,8 +22,8 @@ from typing import NamedTuple
 from metaraft.protocol.messages import Divergence, SetHashAtIndex
 
 HASH_POINT_INTERVAL_MS = 1000
-"""The interval, in state time, at which a member records the checksum of all rows. Each time it must flush its
-counters, which costs nothing once a second."""
+"""The interval, on the cluster's clock, at which a member records the checksum of all rows. Each time it must first
+write its cached counters to the rows, which is negligible once a second."""
 
 HASH_POINTS_PER_REPORT = 8
 """How many of its newest row checksums a member puts in each report. It sends several because reports may be lost, or

@@ -11,7 +11,7 @@ from queue import SimpleQueue
 from cluster.tasks import in_thread
 
 BLOCK_S_MAX = 0.05
-"""The longest time that the event loop blocks while it waits for a call in the drive thread."""
+"""The longest time that the event loop blocks while it waits for a disk call that runs in a `DriveThread`."""
 
 
 class DriveThread:

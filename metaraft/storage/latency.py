@@ -33,7 +33,7 @@ class LatencyEstimate:
         return self.times.last_s > _STALL_S
 
     def call_and_measure(self, sync: Callable[[], None], shares: int = 1) -> None:
-        """Call the blocking function `sync`, and record its duration. `shares` is the number of ordinary syncs that it
-        replaces."""
+        """Call the blocking function `sync`, and record its duration. `shares` is the number of ordinary syncs that
+        this one call counts as."""
         self.times.time_sync(sync, shares)
         self._mean_s += (self.times.last_s - self._mean_s) / 8

@@ -54,8 +54,8 @@ from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.machine import apply_as_dry_run
 
 PREFETCH_S_MAX = 1.0
-"""The time limit for a command's prefetching dry run, after which the command is proposed anyway. This is half the
-timeout of a client's attempt."""
+"""The time limit for loading a command's database pages by a dry run, after which the command is proposed anyway. This
+is half the timeout of a client's attempt."""
 
 CONCURRENT_PREFETCHES_MAX = 48
 """The maximum number of commands for which the leader prefetches pages concurrently. Additional commands are proposed
@@ -180,7 +180,7 @@ def _list_prefetch_jobs(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_
                     jobs += keys_of(planning, envelope.space, envelope.command)
                 except Exception:  # noqa: BLE001, S110 - the state machine will refuse this command
                     pass
-            # Otherwise this member already did a dry run of the command before proposing it.
+            # A batch with checked versions was proposed by this member, which has already done this dry run.
             elif not batch.has_checked_versions:
                 jobs.append(envelope)
     return jobs

@@ -86,8 +86,8 @@ class ScrubChecksum:
         return (self._sum + _sum_changes_in_range(changes, b"", self.position)) % SET_HASH_MODULUS
 
     def begin_piece(self) -> None:
-        """Start collecting concurrent changes, because a read transaction has just begun for the next piece of the
-        scrub."""
+        """Start collecting concurrent row changes, because the scrub has just begun a read transaction for its next
+        range of rows."""
         self._changes_during_piece = []
 
     def record_changes(self, changes: Sequence[RowChange]) -> None:
@@ -97,8 +97,8 @@ class ScrubChecksum:
             self._sum = self.set_hash_after(changes)
 
     def end_piece(self, position: bytes, rows: int, total: int) -> None:
-        """Add a finished piece of the scrub: `rows` rows up to the key `position`, whose hashes summed to `total` at
-        its start."""
+        """Add a range of rows that the scrub has finished reading: `rows` rows up to the key `position`, whose hashes
+        summed to `total` when the read transaction began."""
         assert self._changes_during_piece is not None, "end_piece was called without begin_piece"
         self._sum += total + _sum_changes_in_range(self._changes_during_piece, self.position, position)
         self.position, self._changes_during_piece = position, None
@@ -117,7 +117,8 @@ class Scrub:
         self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
-        self._lock = threading.Lock()  # held during a commit, and while a piece of the scrub begins or ends
+        # Held during a commit, and while the scrub begins or ends reading a range of rows.
+        self._lock = threading.Lock()
         self._reading = threading.Lock()
         self._index = applied.index
         self._set_hash = int.from_bytes(applied.set_hash)
@@ -130,8 +131,8 @@ class Scrub:
         self._has_file = False
         self.rounds = 0
         self.waited_s = 0.0
-        """How long the latest piece of the scrub has waited for commits. That time delays no client, so it does not
-        lengthen the following pause."""
+        """How long the scrub has waited for commits while reading its latest range of rows. That time delays no client,
+        so it does not lengthen the following pause."""
         self.is_continued = False
         """Whether the latest scrub was begun by an earlier process and resumed by this one."""
         valid = [one for one in (applied.bookmark, self._read_bookmark_file()) if one and self._is_bookmark_valid(one)]
@@ -175,8 +176,8 @@ class Scrub:
             self._tally.record_changes(changes)
 
     def switch_database(self, tree: Tree, read_ahead: ReadAhead) -> None:
-        """Continue the scrub in another database file that has the same rows. Blocks until the current piece has
-        finished."""
+        """Continue the scrub in another database file that has the same rows. Blocks until the scrub has finished its
+        current range of rows."""
         with self._reading:
             self._tree, self._read_ahead = tree, read_ahead
 
@@ -200,7 +201,7 @@ class Scrub:
                     as_bytes_transaction(txn), self._tally.position, time.perf_counter() + seconds
                 )
                 gaps.verify(self._tally.position, position or MAX_KEY)
-                # Not cached, so prefetch the next pages during the pause.
+                # The pages just read were not cached, so prefetch the next pages during the scrub's pause.
                 if position is not None and cold_pages.count_major_faults() > faults:
                     PrefetchingReader(self._tree, txn).prefetch_from(position)
         with self._commit_lock():
@@ -247,9 +248,9 @@ class Scrub:
         return ScrubBookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
 
     def _is_bookmark_valid(self, bookmark: ScrubBookmark) -> bool:
-        """Return whether a bookmark is recent enough and matches this database's file and state.
+        """Return whether saved scrub progress is recent enough and matches this database's file and state.
 
-        The inode is compared because a copy of a database has the bookmark of its source.
+        The inode is compared because a copy of a database contains the saved progress of its source.
         """
         is_recent = _wall_ms() - bookmark.began_ms - bookmark.took_ms <= 1000 * PAUSED_S_MAX
         here = self._inode, self._index, set_hash_to_bytes(self._set_hash)

@@ -77,8 +77,8 @@ class ChangedKeySpools:
 
     @contextmanager
     def open_spool(self) -> Iterator[ChangedKeySpool]:
-        """Open a new spool for the duration of the context. It receives the keys of all transactions that are not
-        visible yet."""
+        """Open a new queue of changed keys for the duration of the context. It receives the keys of all transactions
+        that are not visible to readers yet."""
         with self._lock:
             self.open.append(spool := ChangedKeySpool())
             self._add_latest_transaction([spool])  # the latest transaction's commit may still be running

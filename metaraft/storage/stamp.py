@@ -65,14 +65,16 @@ def database_file_path(folder: Path) -> Path:
 
 
 def read_stamp(folder: Path) -> Stamp:
-    """Read the stamp file in a member's folder. Return an empty stamp if the file is missing or damaged."""
+    """Read the file `stamp`, which the member's previous run left in its folder. Return an empty `Stamp` if the file is
+    missing or damaged."""
     with suppress(OSError, Corrupt, *UNDECODABLE):
         return msgspec.msgpack.decode(verify_and_strip_checksum(_KEY, (folder / FILE).read_bytes()), type=Stamp)
     return Stamp()
 
 
 def write_stamp(folder: Path, stamp: Stamp) -> None:
-    """Write the stamp file in a member's folder durably. Raises OSError if the drive fails."""
+    """Durably write the file `stamp`, which holds information for the member's next run. Raises OSError if the drive
+    fails."""
     content = append_checksum(_KEY, msgspec.msgpack.encode(stamp))
     try:
         write_file(folder / FILE, content, 0o600)

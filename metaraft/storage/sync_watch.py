@@ -21,10 +21,10 @@ class SyncWatch:
     """Monitors a member's running syncs, and reports those that are slow."""
 
     def __init__(self, tick_s: float, on_slow: Callable[[float, bool], None]) -> None:
-        """Create a watch that calls `on_slow` every `tick_s` seconds for each slow sync.
+        """Create a monitor that calls `on_slow` every `tick_s` seconds for each slow disk sync.
 
         `on_slow` gets how long the sync has lasted, and whether the sync holds up Raft steps. It runs on the event
-        loop, or in the watch's thread while the event loop is blocked.
+        loop, or in the monitor's thread while the event loop is blocked.
         """
         self._tick_s = tick_s
         self._on_slow = on_slow
@@ -57,7 +57,7 @@ class SyncWatch:
         return max([0, *ticks]) * self._tick_s
 
     async def run(self) -> None:
-        """Run the watch's thread until cancelled."""
+        """Run the thread that monitors the disk syncs, until cancelled."""
         loop = threading.get_ident(), trio.lowlevel.current_trio_token()
         threading.Thread(target=self._run_watch_thread, args=loop, name="sync-watch", daemon=True).start()
         try:

@@ -89,8 +89,9 @@ def rebuild_buckets(rows: SalvageDatabase, host: HostContext, report: FindingRep
 
 
 def _with_safe_settings(rows: SalvageDatabase, bucket: Bucket) -> Bucket:
-    """Return a bucket whose row is doubtful with safe settings. Versioning is enabled, so that no write destroys a
-    version. Object lock is enabled if any version has a lock, so that the lock can be managed."""
+    """Return the bucket with safe settings, for a bucket whose salvaged row may be outdated. Versioning is enabled, so
+    that no write destroys a version. Object lock is enabled if any version has a lock, so that the lock can be managed.
+    """
     is_locked = any(
         decode_version(value).lock for _, value in rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.VERSION))
     )

@@ -57,7 +57,7 @@ def _reset_counters(rows: SalvageDatabase, counters: Counters, buckets: Mapping[
     for bucket in buckets.values():
         is_due = lookups.is_converting(rows, bucket) or has_gap(bucket, Kind.CONVERSION, Kind.REWRITE)
         rows.delete_prefixes(bucket_rows_prefix(bucket, Kind.CONVERSION))
-        # The scheme of a doubtful bucket row is only a guess.
+        # If the bucket's row may be outdated, its storage scheme is only a guess.
         if is_due and counters.state.level >= 2 and bucket_rows_prefix(bucket) not in rows.gaps:
             start_bucket_conversion(counters, bucket)
         if has_gap(bucket, Kind.VERSION, Kind.PAST, Kind.TWIN):
@@ -129,8 +129,8 @@ def _count_chunk_reference(rows: SalvageDatabase, key: bytes, size: int, stripe:
 
 
 def _find_holders(rows: SalvageDatabase, counters: Counters, host: HostContext) -> None:
-    """Find the holders of the chunks whose rows were lost, by listing the replicas on this host's disks. The steward's
-    repair later finds the replicas on other hosts."""
+    """Find the disks that store the chunks whose rows were lost, by listing the replicas on this host's disks. The
+    steward's repair later finds the replicas on other hosts."""
     if rows.first(*prefix_range(SCRATCH_PREFIX + schema.kind_prefix(Kind.CHUNK))) is None:
         return
     schemes = lookups.chunk_schemes(rows, DEFAULT_SPACE)

@@ -19,7 +19,8 @@ _IN_BUCKET = (*_BY_OBJECT, Kind.SETTING, Kind.INVENTORY, Kind.SUBSCRIPTION, Kind
 
 class LossFinding(NamedTuple):
     """A report that a salvage has lost data. `what` describes the data, and `first` and `last` bound the affected
-    names; an empty name means no bound. `is_certain` is False for a gap, which may have been empty."""
+    names; an empty name means no bound. `is_certain` is False for an unreadable key range, which may have been empty.
+    """
 
     what: str
     bucket: str = ""
@@ -31,9 +32,9 @@ class LossFinding(NamedTuple):
 class BlockedFinding(NamedTuple):
     """A report that a salvage has blocked or hidden something for safety.
 
-    The kind `object` is hidden by the delete marker with the `revision`. The kind `copy` is a doubtful version that was
-    moved to a separate bucket, and `previous` is its original name. For the kind `bucket`, `previous` is its previous
-    policy.
+    The kind `object` is hidden by the delete marker with the `revision`. The kind `copy` is a possibly outdated version
+    that was moved to a lost-and-found bucket, and `previous` is its original name. For the kind `bucket`, `previous` is
+    its previous policy.
     """
 
     kind: Literal["bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock"]
@@ -65,7 +66,8 @@ class HostContext:
 
 
 def describe_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[LossFinding]:
-    """Yield a report of possible loss for each gap in the row kinds that cannot be rebuilt, starting with objects."""
+    """Yield a report of possible loss for each lost key range (gap) among the rows that cannot be rebuilt, starting
+    with objects."""
     for kind, (_, noun) in sorted(LOSS_RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
         starts = {"": kind_prefix(kind)}
         if kind in _IN_BUCKET:

@@ -138,7 +138,7 @@ class _Merge:
 
     def _initial_rows(self) -> SalvageDatabase:
         """Return the rows from which the merge starts: the rows of a new cluster if a log starts at the cluster's
-        creation, and otherwise one gap that covers all rows."""
+        creation, and otherwise no rows, with the entire key range marked as unknown."""
         rows, level = self._create_working_database("first", LogPosition()), self._host.founding_level
         if level and find_longest_route(self._spans, rows.position).pieces:
             initialize_state_rows(rows, level)
@@ -175,13 +175,14 @@ class _Merge:
         return keys
 
     def _read_copy(self, copy: _DatabaseCopy, rows: SalvageDatabase, older: SalvageDatabase) -> bool:
-        """Read a database copy into `rows`, and fill its gaps from `older`. Returns whether the copy's set hash
-        confirms the result."""
+        """Read a database copy into `rows`, and fill its lost key ranges from `older`. Returns whether the result
+        matches the copy's stored checksum of all rows."""
         for row in copy.tree.rows(rows.gaps, self._work):
             if row.key[0] != Kind.LOCAL:
                 rows.put(row.key, row.stored[:-4])
         if rows.set_hash != copy.set_hash:
-            if not rows.gaps:  # some page is outdated, as after a lost write
+            # The checksum is wrong although no row is missing, so some page is outdated, as after a lost write.
+            if not rows.gaps:
                 rows.gaps.add(ALL_ROWS)
             _fill_gaps_from_older(rows, older)
         if rows.set_hash != copy.set_hash and copy is self._copies[-1]:
@@ -191,8 +192,8 @@ class _Merge:
         return is_intact
 
     def _add_rows_from_outdated_pages(self, rows: SalvageDatabase) -> None:
-        """Search all pages of all files, including outdated pages, for rows in the gaps. Add the newest such row for
-        each key that is still missing."""
+        """Search all pages of all files, including outdated pages, for rows in the lost key ranges. Add the newest such
+        row for each key that is still missing."""
         for file in self._files if rows.gaps else ():
             for transaction, row in rows_from_all_pages(file, rows.gaps):
                 age, best = transaction.to_bytes(8), rows.get(SCRATCH_PREFIX + row.key)
@@ -203,7 +204,7 @@ class _Merge:
 
 
 def _fill_gaps_from_older(rows: SalvageDatabase, older: SalvageDatabase) -> None:
-    """Fill the gaps in `rows` with the rows of an older copy."""
+    """Fill the lost key ranges of `rows` with the rows of an older database copy."""
     unknown = _untrusted_ranges(older, rows.gaps) if older.position == rows.position else Gaps([ALL_ROWS])
     if space_key(DEFAULT_SPACE) in rows.gaps:
         rows.exact_until = older.exact_until
@@ -218,8 +219,8 @@ def _fill_gaps_from_older(rows: SalvageDatabase, older: SalvageDatabase) -> None
 
 
 def _untrusted_ranges(older: SalvageDatabase, wanted: Gaps) -> Gaps:
-    """Return the key ranges in which an older copy cannot be trusted: its gaps, and its rows whose revisions may differ
-    from the cluster's."""
+    """Return the key ranges in which an older database copy cannot be trusted: where it has lost rows, and where its
+    revisions may differ from the cluster's."""
     unknown = Gaps(older.gaps)
     if older.exact_until is not None:
         unknown.add((kind_prefix(Kind.PAST), kind_prefix(Kind.BACKUP)))

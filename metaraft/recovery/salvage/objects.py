@@ -35,7 +35,8 @@ from metaraft.state.counters import Counters
 from metaraft.state.objects import invalid_part
 
 LOST_AND_FOUND_OWNER = "lost+found"
-"""The owner id of doubtful versions that were moved to a lost-and-found bucket. No account has this id."""
+"""The owner id of possibly outdated object versions that a salvage has moved to a lost-and-found bucket. No account has
+this id."""
 
 _PART_KINDS = (Kind.PART, Kind.PART_CHUNKS)
 
@@ -47,8 +48,8 @@ def new_delete_marker(bucket: Bucket, revision: int, date_ms: int) -> Version:
 def remove_doubtful_versions(
     rows: SalvageDatabase, counters: Counters, buckets: dict[int, Bucket], report: FindingReporter
 ) -> dict[int, Bucket]:
-    """Remove the versions and uploads that are incomplete or doubtful, and add their keys to the gaps. Doubtful
-    versions that are complete move to new lost-and-found buckets, which are returned by id."""
+    """Remove the object versions and uploads that are incomplete or possibly outdated, and mark their keys as unknown.
+    Possibly outdated versions that are complete move to new lost-and-found buckets, which are returned by id."""
     aside: dict[int, Bucket] = {}
     first_new = counters.state.next_bucket_id
     for key, value in rows.scan_prefixes(Kind.VERSION, Kind.PAST):
@@ -124,8 +125,8 @@ def _create_lost_and_found_bucket(rows: SalvageDatabase, counters: Counters, old
 
 
 def _store_in_lost_and_found(rows: SalvageDatabase, bucket: Bucket, key: bytes, version: Version) -> None:
-    """Store a doubtful version in the lost-and-found bucket. If the bucket has object lock, the version gets a legal
-    hold, because a hold or a longer retention may have been lost."""
+    """Store a possibly outdated object version in the lost-and-found bucket. If the bucket has object lock, the version
+    gets a legal hold, because a legal hold or a longer retention may have been lost."""
     lock = replace(version.lock or Lock(), hold=True) if bucket.lock else None
     moved = replace(
         version, owner=LOST_AND_FOUND_OWNER, null=False, acl=None, lock=lock, replicas=None, ended=0, stored_id=""

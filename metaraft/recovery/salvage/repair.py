@@ -23,8 +23,8 @@ _BUCKET_IDS_SKIPPED = 1 << 20
 
 
 def recreate_essential_rows(rows: SalvageDatabase, host: HostContext) -> None:
-    """Recreate the state, space and disk rows that every command needs, if they are lost. They remain marked as
-    doubtful."""
+    """Recreate the state, space and disk rows that every command needs, if they are lost. Their keys stay marked as
+    unknown, because the recreated values are guesses."""
     if STATE_KEY in rows.gaps or _SPACE_KEY in rows.gaps:
         state, (revision, date_ms) = read_cluster_state(rows), _latest_revision_and_time(rows)
         if STATE_KEY in rows.gaps:
@@ -42,11 +42,12 @@ def recreate_essential_rows(rows: SalvageDatabase, host: HostContext) -> None:
         for disk in host.disks:
             if (key := disk_key(disk.disk_id)) in rows.gaps and rows.get(key) is None:
                 rows.store(key, disk)
-        skip_revisions(rows)  # replay cannot detect reads of lost disks, which come from a cache
+        # A replay cannot detect that a command needs a lost disk row, because disks are read from a cache.
+        skip_revisions(rows)
 
 
 def make_consistent(rows: SalvageDatabase, host: HostContext, report: FindingReporter) -> None:
-    """Turn salvaged rows with gaps into a consistent database, and report what was lost or blocked.
+    """Turn incomplete salvaged rows into a consistent database, and report what was lost or blocked.
     `recreate_essential_rows` must have been called first."""
     for kind in kinds_with_handling(LossHandling.DROPPED) | kinds_with_handling(LossHandling.INDEXED) - {
         Kind.NAME,

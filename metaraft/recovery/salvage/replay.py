@@ -31,7 +31,8 @@ from metaraft.rows.schema import STATE_KEY, Kind, Space, kind_prefix, space_key,
 from metaraft.state.machine import Machine
 
 REVISIONS_SKIPPED = 1 << 36
-"""The number of revisions that a salvage skips. It is more than any log contains, and less than a restore skips."""
+"""How far a salvage advances the revision counter, so that it reuses no revision of the old cluster. It is more than
+any log contains, and less than the jump of a restore."""
 
 _BOOKKEEPING_KINDS = kinds_with_handling(LossHandling.COUNTED)
 _USAGE_KINDS = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.SAVING, Kind.KEPT)
@@ -41,11 +42,13 @@ _CERTAIN_REFUSALS = frozenset(
     {"BucketAlreadyExists", "BucketNotEmpty", "EntityAlreadyExists", "NoSuchEntity", "NoSuchKey", "ObjectLocked"}
     | {"DeleteConflict", "PreconditionFailed"}
 )
-"""The refusal codes that a replay can trust, because they depend neither on revisions nor on bookkeeping rows."""
+"""The error codes of refused commands that a replay on damaged rows can trust, because they depend neither on revisions
+nor on bookkeeping rows."""
 
 
 def replay(rows: SalvageDatabase, entries: Iterable[Entry], repeated: Container[bytes]) -> None:
-    """Apply log entries to salvaged rows, and extend the gaps wherever the outcome is uncertain.
+    """Apply log entries to salvaged rows, and mark a key range as unknown (a gap) wherever a command's outcome is
+    uncertain.
 
     `repeated` has the idempotency keys of earlier commands whose results may be lost. Raises UnknownMeaning if a later
     release wrote an entry.
@@ -71,8 +74,8 @@ def skip_revisions(rows: SalvageDatabase) -> None:
 
 
 class _GapTrackingRows:
-    """Wraps the rows during a replay. It records the row kinds in whose gaps a command reads (`kinds_read_in_gaps`),
-    and the previous values of the rows that it writes (`previous_values`)."""
+    """Wraps the salvaged rows while a command is replayed. It records the kinds of rows that the command reads in lost
+    key ranges (`kinds_read_in_gaps`), and the previous values of the rows that it writes (`previous_values`)."""
 
     def __init__(self, rows: SalvageDatabase) -> None:
         self._rows = rows
@@ -82,7 +85,8 @@ class _GapTrackingRows:
     def get(self, key: bytes) -> bytes | None:
         if key in self._rows.gaps:
             if key[0] in _USAGE_KINDS:
-                return _LARGE_SUM  # large enough for any subtraction; recomputed later
+                # A placeholder for a lost counter, large enough for any subtraction; recomputed later.
+                return _LARGE_SUM
             self.kinds_read_in_gaps.add(key[0])
         return self._rows.get(key)
 
@@ -133,8 +137,8 @@ class _GapTrackingMachine(Machine):
         return result, keep
 
     def _update_gaps_after_put(self, envelope: Envelope, result: Result) -> bool:
-        """Update the gaps after a `PutObject` whose outcome is certain, and return True. Returns False for any other
-        command.
+        """Update the unknown key ranges (gaps) after a `PutObject` whose outcome is certain, and return True. Returns
+        False for any other command.
 
         An unconditional write creates the newest version regardless of what the key had before, so it can shrink a gap.
         """

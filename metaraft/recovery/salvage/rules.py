@@ -14,16 +14,16 @@ class LossHandling(enum.Enum):
     INDEXED = enum.auto()
     """Index rows. They are rebuilt from other rows, but the outcome of commands depends on them."""
     DROPPED = enum.auto()
-    """Primary data that cannot be rebuilt. A doubtful row is dropped, because it may grant or do something that was
-    revoked."""
+    """Primary data that cannot be rebuilt. A possibly outdated row is dropped, because it may grant or do something
+    that was revoked."""
     GUARDED = enum.auto()
-    """Primary data that cannot be rebuilt. A doubtful row is kept, and whatever depends on it is blocked or moved to a
-    lost-and-found bucket."""
+    """Primary data that cannot be rebuilt. A possibly outdated row is kept, and whatever depends on it is blocked or
+    moved to a lost-and-found bucket."""
 
 
 class LossRule(NamedTuple):
-    """How a salvage handles lost rows of one kind. If `noun` is set, each gap is reported to the operator under that
-    description."""
+    """How a salvage handles lost rows of one kind. If `noun` is set, each lost key range is reported to the operator
+    under that description."""
 
     loss: LossHandling
     noun: str = ""
@@ -68,7 +68,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.POLICY_DOCUMENT: LossRule(LossHandling.DROPPED),  # a lost document is replaced by one that denies everything
     Kind.INLINE_POLICY: _GUARDED,  # identities that may have lost one are denied all access
     Kind.SIGN_OUT: LossRule(LossHandling.DROPPED),  # if lost, all console sessions are signed out
-    Kind.NAMED_KEY: LossRule(LossHandling.GUARDED, "encryption keys"),  # a doubtful key is disabled
+    Kind.NAMED_KEY: LossRule(LossHandling.GUARDED, "encryption keys"),  # a key whose row may be outdated is disabled
     Kind.USER_ID: _INDEXED,  # the id of a lost user stays reserved
     Kind.USER_EMAIL: _INDEXED,
     Kind.USER_KEY: _INDEXED,
@@ -90,7 +90,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.INVENTORY: LossRule(LossHandling.DROPPED, "inventories"),
     Kind.INVENTORY_DUE: _COUNTED,
     Kind.REPORT_FILE: _COUNTED,  # running inventory reports are restarted
-    Kind.REPLICATION: _GUARDED,  # a bucket with doubtful rules or links stops replicating
+    Kind.REPLICATION: _GUARDED,  # a bucket whose replication rows may be outdated stops replicating
     Kind.BACKLOG: _COUNTED,
     Kind.SUBSCRIPTION: LossRule(LossHandling.DROPPED, "notifications"),
     Kind.FEED: _COUNTED,
@@ -117,7 +117,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.ENDED: _COUNTED,
     Kind.KEPT: _COUNTED,
     # Counter rows, handled by `metaraft.recovery.salvage.counts`.
-    Kind.CHUNK: _COUNTED,  # holders are rediscovered by listing the disks
+    Kind.CHUNK: _COUNTED,  # the disks that store a chunk are found again by listing the disks
     Kind.ZERO: _COUNTED,
     Kind.TRASH: _COUNTED,
     Kind.ASSEMBLY: _COUNTED,

@@ -79,8 +79,8 @@ def _hide_outdated_in_snapshots(rows: SalvageDatabase, counters: Counters, bucke
 
 
 def _rebuild_snapshot_indexes(rows: SalvageDatabase, counters: Counters, bucket: Bucket, snapshots: list[int]) -> bool:
-    """Rebuild the index rows and usage counters of a bucket's preserved versions. Returns whether the bucket has any
-    preserved rows."""
+    """Rebuild the index rows and usage counters of the object versions that a bucket keeps for its snapshots and
+    history. Returns whether the bucket has any such rows."""
     for key, _ in rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.PREVIOUS)):
         rows.put(past.ended_index_key(bucket, key, int.from_bytes(key[-REVISION_BYTES:])), key)
     for key, value in rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.PAST)):

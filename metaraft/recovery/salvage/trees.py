@@ -33,7 +33,7 @@ class Tree:
     is_compact: bool
 
     def rows(self, gaps: Gaps, work: Path) -> Iterator[SalvagedRow]:
-        """Yield the intact and the corrected rows in key order. Adds to `gaps` the ranges in which rows may be
+        """Yield the intact and the corrected rows in key order. Adds to `gaps` the key ranges in which rows may be
         missing."""
         with tempfile.TemporaryFile(dir=work) as scratch:
             # Not sparse: writing to a mapped hole raises SIGBUS on a full drive.
@@ -70,8 +70,8 @@ def find_trees(file: PageFile, *, is_compact: bool) -> list[Tree]:
 
 
 def rows_from_all_pages(file: PageFile, gaps: Gaps) -> Iterator[tuple[int, SalvagedRow]]:
-    """Yield the valid rows within the gaps from all pages, including outdated pages. Each row comes with the
-    transaction that wrote its page."""
+    """Yield the valid rows within the lost key ranges `gaps` from all pages, including outdated pages. Each row comes
+    with the transaction that wrote its page."""
     for page in map(file.parse_page, range(2, file.count)):
         for node in () if page.kind == BRANCH else page.nodes:
             if node.key in gaps and (row := file.parse_row(node, page, NO_PAGE)).state == "good":

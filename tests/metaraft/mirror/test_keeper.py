@@ -175,7 +175,8 @@ async def test_the_scrub_has_a_damaged_mirror_replaced(name):
         mirror = await host.mirrored()
         flip(mirror.base_file, (name == "entries") * mirror.locate_log()[1] + HEADER_BYTES + 1)
         change_settings(host.config, {"timings.chunk_scrub_s": 0.001}, write=True)
-        assert name in (await host.status(lambda one: one.state == "failed")).problem
+        problem = (await host.status(lambda one: one.state == "failed")).problem
+        assert {"base": "base", "entries": "its log"}[name] in problem
         change_settings(host.config, {"timings.chunk_scrub_s": None}, write=True)
         await host.mirrored(instead_of=mirror.folder)
 

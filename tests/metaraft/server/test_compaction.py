@@ -112,7 +112,7 @@ async def test_the_rename_waits_for_another_copy():
         await until(lambda: member.store.readers.tree is not tree)
 
 
-@pytest.mark.parametrize("step", ["verify_in_thread", "write_stamp"])
+@pytest.mark.parametrize("step", ["verify_snapshot_in_thread", "write_stamp"])
 async def test_a_full_drive_only_costs_the_copy(monkeypatch, step):
     def fail(*_):
         raise OSError(errno.ENOSPC, "full")
