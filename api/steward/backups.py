@@ -36,8 +36,8 @@ DELAY_WITHOUT_FOLDER_S = 120.0
 reports the missing folder."""
 
 MAINTENANCE_RETRY_S = 120.0
-"""The initial delay before failed maintenance of a backup destination is retried. The delay grows with the age of the
-failure, up to an hour."""
+"""The initial delay before a failed cleanup of a backup destination (removing old runs, locking files) is retried. The
+delay grows with the age of the failure, up to an hour."""
 
 _log = get_logger("steward")
 
@@ -51,7 +51,8 @@ class ScheduledBackups:
         self._meta = MetaCalls(meta, config.timings)
         self._nursery = nursery
         self._busy: set[str] = set()
-        self._upkeep_ms: dict[str, int] = {}  # destination -> time of the last maintenance attempt
+        # Destination -> time of the last attempt to remove old backups and lock files there.
+        self._upkeep_ms: dict[str, int] = {}
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 
     def worker(self) -> Worker:

@@ -7,7 +7,8 @@ from cluster.sealing import DerivedKey, Sealer
 
 
 class ReloadingSealer(Sealer):
-    """A sealer that reloads the cluster keys whenever their file changes, at the cost of one `stat` per use.
+    """Encrypts and decrypts secrets with the cluster keys, and reloads these keys whenever their file changes, at the
+    cost of one `stat` per use.
 
     So `trilith cluster-key` need not wait for stewards, and a steward without the file still does all work that needs
     no key. Each method raises Refused (NoClusterKey) while the file is missing or invalid.

@@ -54,7 +54,7 @@ def drive_label_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) ->
     if len(drives) < len(disks):  # keep the labels, so that no chunk moves merely because a disk is down
         return []
     groups = group_by(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
-    # With one drive per zone, the zones already separate the drives.
+    # Labels are needed only if a zone has several drives; otherwise the zones already separate the drives.
     has_choice = len(groups) > len({disk.zone for disk in disks})
     changes = []
     for group in groups:

@@ -17,7 +17,8 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
 
 RATE_WINDOW_S = 120.0
-"""The time window over which the deletion rate is averaged. It starts no earlier than the current round."""
+"""The time window over which the rate of garbage deletion is averaged. The window starts no earlier than the current
+round of garbage collection."""
 
 PAUSE_PER_COUNT = 10
 """The pause after counting a garbage backlog of several pages, as a multiple of the time that the counting took."""
@@ -58,7 +59,7 @@ class GarbageBacklog:
         self._state.chunks = max(0, self._state.chunks - chunks)
 
     def record_round_ended(self) -> None:
-        """Reset the deletion rate, because nothing is deleted until the next round."""
+        """Reset the deletion rate, because nothing is deleted until the next round of garbage collection."""
         self._progress.clear()
         self._state.per_s = 0.0
 

@@ -82,7 +82,8 @@ _log = get_logger("steward")
 
 
 class GarbageCollector:
-    """The steward's garbage collector. Another task adds the revision samples to `horizon`."""
+    """The steward's garbage collector. `horizon` computes the revision below which garbage may be deleted, from samples
+    of the newest revision that another task adds."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, horizon: Horizon, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -106,8 +107,8 @@ class GarbageCollector:
         return Worker("garbage_collection", partial(self._step, epoch), round_period_s(self._timings, nearly_full=True))
 
     async def step_while_paused(self) -> None:
-        """Send the daemons the current horizon while garbage collection is paused, so that they can forget old
-        acknowledgements and their memory does not grow."""
+        """While garbage collection is paused, send the chunk daemons the current horizon (the revision below which
+        garbage may be deleted), so that they can forget old acknowledgements and their memory does not grow."""
         if (horizon := self._horizon.revision_at(self._meta.client.state_time_ms)) > self._sent_in_pause:
             self._sent_in_pause = horizon
             await send_horizon(self._nodes.responding(), horizon, self._meta.deadline())
@@ -134,11 +135,12 @@ class GarbageCollector:
         return min(self._began + round_s - trio.current_time(), round_period_s(self._timings, nearly_full=True))
 
     def _may_find_work(self, now: float) -> bool:
-        """Return whether a round could find work. This avoids needless rounds, since each round writes to the log.
+        """Return whether a round of garbage collection could find work. This avoids needless rounds, since each round
+        writes to the Raft log.
 
-        An idle steward needs one round after activity, one when the horizon has passed that activity, and one every
-        `horizon_s` for orphans and abandoned uploads. All of these wait while the steward sleeps, unless a disk needs
-        free space.
+        An idle steward needs one round after activity, one when the garbage of that activity is old enough to delete,
+        and one every `horizon_s` for orphans and abandoned uploads. All of these wait while the steward sleeps, unless
+        a disk needs free space.
         """
         if is_asleep() and not self._horizon.nearly_full:
             return False
@@ -176,13 +178,14 @@ class GarbageCollector:
         await self._count_backlog()
 
     async def _run_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
-        """Start all tasks of a round, and return whether they finished within one period."""
+        """Start all tasks of a garbage collection round, and return whether they finished within the normal interval
+        between two rounds."""
         self._skipped.failed.clear()
         throttle = Throttle(round_s := self._period_s())
         with trio.move_on_after(round_s):
             round_.start("dereference", partial(self._dereference, round_), throttle)
-            # Dereference before marking. Marking raises the revision, so the next sample of the horizon then covers the
-            # removed references.
+            # Release references before marking garbage. Marking raises the revision, so the next revision that is
+            # sampled for the garbage collection horizon is newer than the released references.
             with trio.move_on_after(round_s / 4):
                 await round_.wait_until(lambda: "dereference" not in round_.running)
             round_.start("horizon", partial(self._advance_horizon, round_, queues), throttle)
@@ -288,8 +291,8 @@ class GarbageCollector:
     async def _mark_new_garbage(
         self, round_: GarbageRound, queues: DeletionQueues, horizon: int, due: int, throttle: Throttle
     ) -> None:
-        """Raise the horizon, mark the garbage that has become due, and start marking previously skipped garbage
-        again."""
+        """Raise the garbage collection horizon, and mark the unreferenced chunks that have become old enough as
+        garbage. Also start marking the garbage again that could not be deleted earlier."""
         marked_to = self._marked_to or 0
         await self._maybe_mark_all(marked_to)
         skipped = {} if "mark again" in round_.running else self._pop_skipped_cursors(queues)
@@ -312,8 +315,8 @@ class GarbageCollector:
                 self._skipped.record_skipped(ALL_DISKS, b"")
 
     def _pop_skipped_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:
-        """Remove and return the cursors of the skipped garbage that can be deleted now. The garbage of a removed disk
-        is included, because marking alone frees it."""
+        """Remove and return, by disk id, the positions from which to mark garbage again that could not be deleted
+        earlier and can be now. The garbage of a removed disk is included, because marking alone frees it."""
         cursors = self._skipped.cursors
         return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable_disks(queues)}
 
@@ -339,8 +342,8 @@ class GarbageCollector:
     async def _mark_page(
         self, round_: GarbageRound, queues: DeletionQueues, before: int, cursor: bytes, throttle: Throttle
     ) -> bytes | None:
-        """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the queues
-        need more, and return the next page's cursor."""
+        """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the disks'
+        deletion queues need more garbage, and return the next page's cursor."""
         page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch))
         disks = queues.add(page, cursor, throttle)
         if page.cursor is not None:

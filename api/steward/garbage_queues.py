@@ -51,7 +51,8 @@ type _Row = tuple[Scheme, bytes]
 
 
 class MarkedPage(NamedTuple):
-    """The horizon that a `MarkGarbage` returned, and the cursor that it was given."""
+    """Identifies one page of chunks that were marked as garbage: the garbage collection horizon that `MarkGarbage`
+    returned, and the cursor that the command was given."""
 
     horizon: int
     cursor: bytes
@@ -68,7 +69,8 @@ class SkippedGarbage:
         self.failed: set[bytes] = set()
         self.errors: dict[bytes, str] = {}
         self._revision = 0
-        self._kept: tuple[bytes, int] | None = None  # (cursor, newest revision at the first refused deletion)
+        # For deletions that a daemon refused: (cursor, newest revision at the first refusal).
+        self._kept: tuple[bytes, int] | None = None
 
     def record_skipped(self, disk_id: bytes, cursor: bytes) -> None:
         """Record that a disk has undeleted garbage after this cursor."""
@@ -81,8 +83,8 @@ class SkippedGarbage:
         self._kept = min(first, cursor), revision
 
     def record_revisions(self, horizon: int, newest: int) -> None:
-        """Record the current horizon and revision, and schedule refused deletions again once the horizon has advanced
-        far enough."""
+        """Record the current garbage collection horizon and the newest revision. Once the horizon has advanced far
+        enough, schedule the deletions that daemons have refused for another attempt."""
         self._revision = newest
         if self._kept is not None and horizon > self._kept[1]:
             self.record_skipped(ALL_DISKS, self._kept[0])
@@ -207,15 +209,15 @@ class DeletionQueues:
 
 
 def next_batch(queue: dict[_Row, MarkedPage]) -> tuple[int, list[_Row]]:
-    """Return the horizon of the first replica in a queue, and a batch of the leading replicas that share this
-    horizon."""
+    """Return the next batch of replicas to delete from a disk's queue, with the garbage collection horizon under which
+    they were marked. The batch has the leading replicas that share one horizon."""
     horizon = next(iter(queue.values())).horizon
     return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED_PER_CALL)))
 
 
 async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
-    """Send the daemons the horizon, so that they can forget old acknowledgements (`chunkd.store.seen_revisions`).
-    Deletes nothing, and does not raise."""
+    """Send the chunk daemons the garbage collection horizon (the revision below which garbage may be deleted), so that
+    they can forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and does not raise."""
 
     async def send(node: ChunkClient) -> None:
         with suppress(TrilithError):  # a daemon that misses this horizon gets the next one

@@ -74,7 +74,8 @@ class Horizon:
             self._samples.popleft()  # the next sample is already old enough to serve as the horizon
 
     def revision_at(self, state_time_ms: int) -> int:
-        """Return the newest sampled revision that is old enough to be the horizon, or 0 if there is none."""
+        """Return the garbage collection horizon at a time: the newest sampled revision that is old enough, or 0 if
+        there is none."""
         until_ms = state_time_ms - self._behind_ms
         if self._full_since_ms is not None and self._full_since_ms <= state_time_ms - self._full_behind_ms:
             until_ms = max(until_ms, state_time_ms - self._full_behind_ms)

@@ -52,7 +52,8 @@ _log = get_logger("steward")
 
 @dataclass(frozen=True, slots=True)
 class _EpochRun:
-    """The running work under one epoch of the lease or of a share, with the means to stop it."""
+    """The background work that a steward runs under one epoch of its lease or of its work assignment, with the means to
+    stop that work."""
 
     epoch: int
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
@@ -159,8 +160,8 @@ class StewardLease:
     # ---- the lease
 
     def _update_lease_work(self, nursery: trio.Nursery, run: _EpochRun | None, epoch: int, work: Work) -> None:
-        """Start or cancel the lease's work to match the result of a renewal. `run` is the work that was running when
-        the renewal began."""
+        """Start or cancel the work that only the lease holder does, to match the result of a lease renewal. `run` is
+        the work that was running when the renewal began."""
         if epoch:
             self._last_logged_code = ""
         if run is None and epoch:
@@ -181,8 +182,8 @@ class StewardLease:
     def _update_share_work(
         self, nursery: trio.Nursery, run: _EpochRun | None, granted: ShareGranted, make: ShareWorkers
     ) -> None:
-        """Start or stop the share's workers to match the result of a renewal. `run` is the work that was running when
-        the renewal began."""
+        """Start or stop the workers for this steward's part of the background work, to match the result of a lease
+        renewal. `run` is the work that was running when the renewal began."""
         self._share = share = granted.share
         if run is None:
             if share.slices:

@@ -49,7 +49,7 @@ SLEEP_PER_COMMAND = 0.4
 """The pause after a lifecycle command, as a multiple of its duration.
 
 It is shorter than for other workers, because most of a command's time is the wait for the log, which costs clients
-nothing. A steward with only part of the slices pauses longer, so that all stewards together have few commands waiting.
+nothing. A steward with only part of the work pauses longer, so that all stewards together have few commands waiting.
 """
 
 _COMMAND_BYTES = 512 * KIB
@@ -87,7 +87,7 @@ class Expiration:
         return Worker("lifecycle", partial(self._step, epoch, self._poll_s), POLL_S)
 
     def share_worker(self, share: Share) -> Worker:
-        """Return the worker that scans the key ranges that belong to this steward's share."""
+        """Return the worker that runs lifecycle scans on the key ranges that are assigned to this steward (`share`)."""
         poll_s = min(SHARE_POLL_S_MAX, self._poll_s * max(1, 0.25 / share.fraction))
         return Worker("lifecycle_ranges", partial(self._step, share, poll_s), POLL_S)
 

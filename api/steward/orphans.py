@@ -45,7 +45,8 @@ from metaraft.protocol.commands.chunks import SurplusReplica
 from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE_CHUNKS = 500
-"""Number of chunks checked in one step of a sweep. A step takes a few milliseconds on the daemon and on the leader."""
+"""Number of chunks checked in one step of a sweep (a search of a disk for replicas that the metadata does not list). A
+step takes a few milliseconds on the daemon and on the leader."""
 
 SWEEP_INTERVAL_HORIZONS = 4
 """Interval between the sweeps of a disk, in multiples of `timings.horizon_s`.
@@ -55,12 +56,12 @@ An orphan younger than the horizon is not deleted anyway. A nearly full disk is 
 """
 
 PART_REPLICAS_MAX = 300_000
-"""Average number of replicas of one disk that one sweep covers. That amounts to 21 lookups per second for each disk,
-and 11 days to cover 17 million replicas."""
+"""Average number of replicas of one disk that one search for orphaned replicas (a sweep) covers. That amounts to 21
+lookups per second for each disk, and 11 days to cover 17 million replicas."""
 
 DROPPED_MAX = 500_000
-"""Maximum number of surplus replicas that a steward remembers for later deletion (about 100 MB). The sweeps find any
-others."""
+"""Maximum number of surplus replicas that a steward remembers for later deletion (about 100 MB). The periodic search
+for orphaned replicas finds any others."""
 
 _IDS = 2**256
 
@@ -68,8 +69,8 @@ _log = get_logger("steward")
 
 
 def sweep_part_count(nodes: Nodes) -> int:
-    """Return how many sweeps it takes to cover all chunk ids. The number is a power of two, and depends on the disk
-    with the most replicas."""
+    """Return how many searches for orphaned replicas it takes to cover all chunk ids, since each search covers one part
+    of the ids. The number is a power of two, and depends on the disk with the most replicas."""
     replicas = max((node.status.chunks for node in nodes.status() if node.status is not None), default=0)
     return 1 << (replicas // PART_REPLICAS_MAX).bit_length()
 
@@ -83,11 +84,12 @@ class OrphanSweep:
         self._timings = timings
         self._due = math.inf
         self._failed: set[bytes] = set()
-        self._positions: dict[bytes, int] = {}  # the id at which the next sweep of each disk begins
+        self._positions: dict[bytes, int] = {}  # the chunk id at which the next search for orphans on each disk begins
         self._dropped = deque[tuple[float, SurplusReplica]]()  # (time at which to delete, replica)
 
     def worker(self) -> Worker:
-        """Return the sweep worker for a steward that has just acquired the lease."""
+        """Return the worker that searches the disks for orphaned replicas, for a steward that has just acquired the
+        lease."""
         self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
         return Worker(
             "orphans",
@@ -101,14 +103,14 @@ class OrphanSweep:
         return Worker("surplus", self._delete_surplus_replicas, nearly_full_horizon_s(self._timings))
 
     def schedule_deletion(self, replicas: Iterable[SurplusReplica]) -> None:
-        """Schedule surplus replicas for deletion once the horizon has passed the current revision, if they are still
-        orphans then."""
+        """Schedule surplus replicas for deletion once the garbage collection horizon has passed the current revision,
+        if the metadata still does not list them then."""
         due = trio.current_time() + self._timings.horizon_s + 3 * round_period_s(self._timings, nearly_full=False)
         self._dropped.extend((due, replica) for replica in islice(replicas, DROPPED_MAX - len(self._dropped)))
 
     async def _delete_surplus_replicas(self) -> float:
-        """Delete the scheduled surplus replicas that are due, trying each only once. The sweeps find what is left, and
-        report a disk that keeps failing."""
+        """Delete the scheduled surplus replicas that are due, trying each only once. The periodic search for orphaned
+        replicas finds what is left, and reports a disk that keeps failing."""
         due = []
         while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_asleep():
             due.append(self._dropped.popleft()[1])
@@ -122,7 +124,8 @@ class OrphanSweep:
         return nearly_full_horizon_s(self._timings)
 
     async def _sweep_due_disks(self) -> float:
-        """Sweep the disks that are nearly full or whose last sweep failed, or all disks if the regular sweep is due."""
+        """Search for orphaned replicas on the disks that are nearly full or whose last search failed, or on all disks
+        if the regular search is due."""
         disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
         self._failed = set()
         is_due = trio.current_time() >= self._due and not is_asleep()
@@ -141,7 +144,8 @@ class OrphanSweep:
         return nearly_full_horizon_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:
-        """Sweep the next part of a disk for orphans, and return how many replicas were deleted.
+        """Search the next range of chunk ids on a disk for replicas that the metadata does not list, and delete them.
+        Return how many replicas were deleted.
 
         Raises the errors of the daemon and of the metadata client.
         """

@@ -86,7 +86,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
             notify_ready()
-            timings = config.timings  # short periods are used for experiments, which need a steward that never idles
+            timings = config.timings  # the steward never idles if these periods are short, as they are in experiments
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
             if min(periods) > 10 * IDLE_CHECK_INTERVAL_S:
                 nursery.start_soon(allow_idling, config)
@@ -172,7 +172,8 @@ async def run_maintenance_workers(
     `for_lease` and `for_share` create additional workers. The simulator passes neither these nor `keys`.
     """
     timings = config.timings
-    # Poll less often: only API processes must detect a new trace immediately.
+    # Poll the chunk daemons less often than an API process, which must notice immediately when an operator starts
+    # tracing requests.
     nodes.polls.allows_skipping, nodes.polls.idle_ticks = True, 2
     horizon = Horizon(int(timings.horizon_s * 1000), int(nearly_full_horizon_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
@@ -212,7 +213,8 @@ async def run_maintenance_workers(
         scans = reconciler.share_worker(share), _pause_after_restore(expiration.share_worker(share), nodes)
         return [*scans, *(worker(share) for worker in for_share)]
 
-    # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
+    # The revision is sampled for garbage collection even without the lease, so that a new steward need not wait for
+    # `horizon_s` to pass.
     sampling = Worker(
         "horizon", partial(_sample_revision, horizon, meta, nodes, timings), round_period_s(timings, nearly_full=True)
     )
@@ -244,7 +246,8 @@ def _pause_after_restore(
 
 
 async def _sample_revision(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:
-    """Add the newest revision to the samples of the horizon, and return the seconds until the next sample."""
+    """Record the newest revision and its time, from which the garbage collection horizon is computed. Return the
+    seconds until the next sample."""
     began = trio.current_time()
     space = await nodes.space.read(since=began)
     nearly_full = any(node.nearly_full for node in nodes.status())

@@ -1,4 +1,4 @@
-"""The steward's worker that runs one follower for each subscription of a change feed."""
+"""The steward's worker that runs one delivery task (a follower) for each subscription of a change feed."""
 
 from functools import partial
 
@@ -28,7 +28,7 @@ WATCH_S = 10.0
 
 
 class Subscriptions:
-    """Runs one follower task for each change feed subscription."""
+    """Runs one task for each change feed subscription, which delivers the subscription's changes."""
 
     def __init__(self, meta: TimedMetadata, timings: Timings, open_handler: OpenHandler) -> None:
         self._meta = MetaCalls(meta, timings)
@@ -55,7 +55,7 @@ class Subscriptions:
                 except TrilithError as error:
                     if not running:
                         raise
-                    # Keep the followers running, so that they do not lose unsaved progress.
+                    # Keep the delivery tasks running, so that they do not lose unsaved progress.
                     record_error(error, "all feeds")
                     await trio.sleep(self._timings.reconnect_s)
                     continue
@@ -72,7 +72,8 @@ class Subscriptions:
                         scope.cancel()
                         del running[name]
                 for name in [name for name in wanted if name not in running]:
-                    if name in stopped:  # wait for the old follower: deliveries of two generations must not overlap
+                    # Wait for the subscription's old delivery task, which must not overlap with the new task.
+                    if name in stopped:
                         await stopped[name].wait()
                     running[name] = (
                         FeedFollower(self._meta.client, self._watch, self._timings, epoch, *wanted[name]),

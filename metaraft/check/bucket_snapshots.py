@@ -101,7 +101,8 @@ def _has_matching_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]
 
 
 def _awaits_trimming(timeline: Timeline, ended: int) -> bool:
-    """Return whether trimming will still examine the rows that were preserved at the revision `ended`."""
+    """Return whether the cleanup of preserved rows has yet to examine the rows that were preserved at the revision
+    `ended`."""
     after, through = timeline.sweep or (0, 0)
     return after < ended <= through or (bool(timeline.eras) and ended > timeline.floor)
 

@@ -45,8 +45,8 @@ _SPACE_PREFIX_BYTES = len(space_key(0))
 
 
 def find_rewrite_errors(rows: Reader, space: int) -> Iterator[str]:
-    """Yield a message for each entry of the rewrite queue whose version or draft is missing, and for each wrong total
-    of a bucket."""
+    """Yield a message for each entry of the rewrite queue whose version or rewritten parts are missing, and for each
+    wrong total of a bucket."""
     differences: Counter[tuple[int, str]] = Counter()
     for key, value in rows_with_prefix(rows, space_key(space, Kind.REWRITE)):
         queued, bucket_id = decode_queued(value), int.from_bytes(key[_SPACE_PREFIX_BYTES:VERSION_HEAD_BYTES])

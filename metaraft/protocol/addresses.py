@@ -71,7 +71,7 @@ def save_cached_membership(config: Config, membership: Membership) -> None:
         return
     folder = os.open(config.base, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        # All clients on the host try to write at about the same time.
+        # Does not wait for the lock, because all clients on the host try to write the file at about the same time.
         fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if membership.index > load_cached_membership(config).index:
             write_file(Path(config.base, MEMBERS_FILE), msgspec.json.encode({config.cluster_id: membership}), 0o644)

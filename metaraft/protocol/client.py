@@ -116,8 +116,8 @@ class DirectReads(Protocol):
     """The interface for reading a local member's database directly, without a Raft round (`metaraft.direct.reader`)."""
 
     def prepare(self, leader: Channel) -> bool:
-        """Start the confirmation calls that the next read would otherwise have to wait for. Returns whether any such
-        call is needed."""
+        """Start the calls to other members that confirm that the local database is current, so that the next read need
+        not wait for them. Returns whether any such call is needed."""
 
     async def read(
         self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
@@ -177,8 +177,8 @@ class MetaClient:
 
     @property
     def state_time_ms(self) -> int:
-        """An estimate of the current state time: the last value received plus the time elapsed since. It is 0 until a
-        value has been received."""
+        """An estimate of the current state time (the clock of the replicated metadata): the last value received plus
+        the time elapsed since. It is 0 until a value has been received."""
         return self._cluster_view.state_time_ms(trio.current_time())
 
     @property
@@ -282,7 +282,7 @@ class MetaClient:
         for number in itertools.count():
             await sleep_until_poll(MEMBERSHIP_POLL_S)
             up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
-            if is_idle():  # polling a local member suffices: without a quorum, it would not report idle
+            if is_idle():  # polling a local member suffices: it reports an idle cluster only if it has a quorum
                 up = [slot for slot in up if self._channels[slot].is_local] or up
             if not (up and await self._fetch_membership(up[number % len(up)])):
                 record_activity()
@@ -374,7 +374,8 @@ class MetaClient:
                 if found is not None:
                     return cast(A, self._cluster_view.accept_query_result(*found))
             except TrilithError as error:
-                # An alias may refer to a time that is newer than the local database.
+                # A snapshot alias (a bucket name for a past state) may refer to a time that the local database has not
+                # reached yet.
                 if error.code not in ("NoSuchBucket", "TimeNotReached"):
                     raise
         if type(query) is ListChunks and query.may_lag:

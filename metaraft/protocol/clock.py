@@ -14,8 +14,9 @@ from typing import ClassVar
 import msgspec
 
 TOLERANCE_MS = 15 * 60_000
-"""How far the wall clock may differ from the counted time and still be trusted. The value covers elections and short
-restarts of all members, and equals the clock skew that S3 accepts between client and server."""
+"""How far the wall clock may differ from the time counted by the leaders' monotonic clocks, and still be trusted. The
+value covers elections and short restarts of all members, and equals the clock skew that S3 accepts between client and
+server."""
 
 
 PAUSE_MS_MAX = 10 * 86_400_000
@@ -65,7 +66,8 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def unconfirmed_ms(self) -> int:
-        """How far the wall clock is ahead of the counted time, or behind it if negative; 0 within the tolerance."""
+        """How far the wall clock is ahead of the time counted by the leaders' monotonic clocks, or behind it if
+        negative; 0 within the tolerance."""
         ahead_ms = self.wall_ms - self.counted_ms
         return ahead_ms if abs(ahead_ms) > TOLERANCE_MS else 0
 
@@ -93,9 +95,9 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def write_timestamp_ms(self, state_time_ms: int) -> int:
         """Return the timestamp to store for data that is written now.
 
-        This is the state time, unless the state time is far from the later of the wall clock and the counted time. Ages
-        are counted from this timestamp, so it must not be too early, whichever clock turns out to be right. It also
-        must not stay in the future after the wall clock is corrected.
+        This is the timestamp of the log entry (the state time), unless that is far from the later of `wall_ms` and
+        `counted_ms`. Ages are counted from the stored timestamp, so it must not be too early, whichever clock turns out
+        to be right. It also must not stay in the future after the wall clock is corrected.
         """
         latest_ms = max(self.wall_ms, self.counted_ms)
         return latest_ms if abs(state_time_ms - latest_ms) > TOLERANCE_MS else state_time_ms

@@ -39,7 +39,8 @@ class Encryption(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key_wrapped_by_named_key(self) -> WrappedKey | None:
-        """The key in this encryption that is wrapped by a named key, or None. There is at most one such key."""
+        """The wrapped data key of this version or upload that a named (KMS) key has encrypted, or None. There is at
+        most one such key."""
         wrapped = self.list_key or self.key
         return wrapped if wrapped.name else None
 
@@ -59,7 +60,7 @@ class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def key_name(self) -> str:
-        """The name of the named key, extracted from `key`, which may be an alias or an ARN."""
+        """The name of the bucket's default KMS key, extracted from `key`, which may be an alias or an ARN."""
         name = self.key.replace(":", "/").rpartition("/")[2]
         return name if name and not self.key.endswith("aws/s3") else DEFAULT_KEY
 

@@ -14,7 +14,8 @@ from metaraft.protocol.quotas import QuotaKind
 type JobKind = Literal["restore", "clone", "rename"]
 type JobState = Literal["running", "done", "cancelled", "failed"]
 type QuotaReservations = dict[QuotaKind, Usage]
-"""The usage that a job's keys, up to a given key, will add to each quota of the job's target."""
+"""For each quota of a job's target bucket, the usage that the job will add by writing the objects that it has checked
+so far."""
 
 RUNNING_JOBS_MAX = 64
 """The maximum number of jobs that run concurrently in a cluster. They share the steward's time, so more jobs would not
@@ -32,12 +33,13 @@ SKIPPED_KEYS_LISTED_MAX = 20
 
 class JobScope(msgspec.Struct, frozen=True, array_like=True):
     """The source and the target of a job. The job copies the objects under `prefix` in `bucket` to `to_prefix` in
-    `to_bucket`. It reads them as of `point`, or in their current state if `point` is None.
+    `to_bucket`. It reads them as of `point` (a snapshot or a time), or in their current state if `point` is None.
 
-    * A restore has one bucket and one prefix. It deletes the keys that did not exist at the point, unless `keeps_new`
-      is set.
+    * A restore has one bucket and one prefix. It deletes the keys that did not exist at `point`, unless `keeps_new` is
+      set.
     * A clone has one prefix, and a new bucket as its target.
-    * A rename has no point, and deletes each source object. It replaces an existing target only if `overwrites` is set.
+    * A rename has no `point`, and deletes each source object. It replaces an existing target only if `overwrites` is
+      set.
     """
 
     kind: JobKind
@@ -74,8 +76,8 @@ class JobScope(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def takes_snapshot(self) -> bool:
-        """Whether the job starts by taking a snapshot. A restore does so to allow an undo, and a clone without a point
-        does so to fix its source state."""
+        """Whether the job starts by taking a snapshot. A restore does so to allow an undo. A clone of the current state
+        does so to keep its source from changing."""
         return self.kind == "restore" or (self.kind == "clone" and self.point is None)
 
     @property

@@ -100,7 +100,7 @@ class Method(enum.IntEnum):
     HOST_KEYS = 20
     INTRODUCE = 21
     SCRUB_MIRROR = 22
-    DIRECT = 23  # not 17: older callers of 17 would use the database's lock file
+    DIRECT = 23  # method 17 is not reused, because older callers of it would use the database's lock file
     READ_AT = 30
     READ_AFTER = 31
     SEND_COMMIT = 32
@@ -245,10 +245,11 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     slow_sync_s: float = 0.0
     is_idle: bool = False
     is_large: bool = False
-    """Whether the member's database is so large that fewer objects should be stored inline
+    """Whether the member's database is so large that clients should store fewer objects inline in the metadata
     (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
     may_be_fork: bool = False
-    """Whether the member may be from a fork of the cluster. A client must not adopt its membership then."""
+    """Whether the member may be from a fork (a diverged copy) of the cluster. A client must not adopt such a member's
+    membership."""
     is_asleep: bool = False
     """Whether the metadata has not changed for a while (`cluster.idle`)."""
 
@@ -347,7 +348,7 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     """The disks that have been unreadable since the member started, and that may have a mirror with newer changes than
     the member."""
     is_looking: bool = False
-    """Whether the member is still checking its disks for mirrors."""
+    """Whether the member is still searching its host's disks for mirrors (copies of its metadata)."""
     is_missing: bool = False
     """Whether the member has checked its drives and should have a mirror, but has not written one yet."""
     is_undecided: bool = False
@@ -413,7 +414,8 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     def describe(self, member: str) -> str:
         """Return a sentence for the operator that describes the progress."""
         verb = {"copy": "making", "check": "verifying", "send": "sending"}[self.step]
-        purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose  # both send the same request
+        # A backup and `trilith check` send the same request, so the member cannot tell them apart.
+        purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose
         return f"{member} is {verb} a copy of the metadata for {purpose} ({self.percent} % done)"
 
 
@@ -458,7 +460,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     compared: int = 0
     """The newest log index at which a majority of the members is known to have identical rows."""
     differing: dict[int, str] = {}
-    """For each diverged member, by slot, the reason why its rows count as diverged. Only the leader sets this."""
+    """For each member whose metadata differs from the other members', by slot, the reason why it counts as diverged.
+    Only the leader sets this."""
     rows: int = 0
     walk_rows: int = 0
     """The number of rows that the running scrub of the database has read."""

@@ -91,8 +91,8 @@ class ErasureCoded(msgspec.Struct, frozen=True, array_like=True, tag="coded", re
 
     @property
     def write_quorum(self) -> int:
-        """The minimum number of disks on which an erasure-coded chunk can be durable: two disks with k fragments
-        each."""
+        """The minimum number of disks on which an erasure-coded chunk can be durable: two disks that each store k
+        fragments, so that either disk may fail."""
         return 2
 
 
@@ -105,8 +105,8 @@ POOLS = range(64)
 """The range of disk pool numbers that a row key can encode. Pool 0 has the disks that belong to no storage class."""
 
 FRAGMENTS_MAX = 16
-"""The maximum number of fragments of an erasure-coded chunk. With this many, the acknowledgements for a 5 GiB object
-fill most of a command."""
+"""The maximum number of fragments of an erasure-coded chunk. With this many fragments, the disks' acknowledgements for
+a 5 GiB object nearly reach the size limit of a command."""
 
 CODED_BYTES_MIN = MIB
 """The minimum size of a part for erasure coding. Smaller parts are replicated, because each fragment costs a file, a
@@ -272,7 +272,7 @@ class AssembledBody(msgspec.Struct, frozen=True, array_like=True, dict=True, tag
 
     @classmethod
     def from_part_heads(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
-        """Build the body of a completed upload from the heads of its parts."""
+        """Build the body of a completed upload from the metadata (`PartHead`) of its parts."""
         parts = tuple((head.number, head.size) for head in heads)
         return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))
 
@@ -380,7 +380,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         return VersionOrigin("", self.revision, self.written_ms) if self.replicas is None else self.replicas.origin
 
     def delivery_on_link(self, link: int) -> Delivery | None:
-        """Return the version's replication state on a link, or None if the version is not replicated over that link."""
+        """Return the version's replication state on a link (the connection of its bucket to one target), or None if the
+        version is not replicated over that link."""
         return None if self.replicas is None else self.replicas.delivery_on_link(link)
 
 
@@ -678,7 +679,8 @@ class Stripe(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
-    """The current revision, horizon and disks of a space, which a writer needs before it stores chunks.
+    """The current revision, garbage collection horizon and disks of a space (the cluster's set of buckets and chunks).
+    A writer needs them before it stores chunks.
 
     `under_replicated` is None if no chunk is known to lack replicas. `repair` is None if the steward has not reported
     yet. `converting` is True if some versions or uploads may have another scheme than their bucket. `clock` is None

@@ -21,7 +21,7 @@ object."""
 
 
 def invalid_key_name_message(name: str) -> str:
-    """Return the error message for a key name that does not match `KEY_NAME`."""
+    """Return the error message for an invalid name of an encryption key."""
     return f"a key's name has up to 128 letters and digits, and '.', '_' or '-' after the first, unlike {name[:200]!r}"
 
 

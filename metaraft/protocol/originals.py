@@ -5,8 +5,7 @@
 | was written while versioning was not enabled | `null` |
 | was written below level 5 | its revision in 16 hex digits |
 | was written from level 5 on | those digits, and 16 more that identify its bucket across all clusters |
-| an import or replication wrote with an `OriginalAttributes` | the id of that original, which is called a **given** id
-|
+| an import or replication wrote with `OriginalAttributes` | the original's id, which is called a **given** id |
 
 Only the last two kinds are stored, in a field `stored_id`. No two versions of a key have the same id. The revision
 orders the versions of a key, whatever their ids and dates are.

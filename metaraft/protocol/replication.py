@@ -18,8 +18,8 @@ LINK_VERIFICATION_LEVEL = 4
 """The feature level from which replication links can be verified, and versions can be sent again."""
 
 type DeliveryState = Literal["pending", "failed", "completed", "superseded"]
-"""The replication state of a version on one link. `superseded` means that the version was not sent because the target
-already had a newer one."""
+"""The state of the replication of a version to one target. `superseded` means that the version was not sent because the
+target already had a newer one."""
 
 
 class ReplicationRoute(msgspec.Struct, frozen=True, array_like=True):
@@ -97,14 +97,15 @@ class AncestorCluster(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True):
-    """The replication state of a version on one link.
+    """The state of the replication of one version to one target (over one `Link`).
 
     `version_id` is the id of the replica, once it exists. Until then, `upload_id` may identify a multipart upload that
     was started at the target.
 
-    A version that is sent again gets a later `origin` on this link, so that the target treats it as a new version.
-    `purpose` is `change` if a replica with an unknown id must get new tags or a new lock, and `overwrite` if an
-    operator allows the version to replace a newer one. Only the state machine sets these two fields.
+    A version that is sent again gets a later `origin` (its identity and order across clusters) on this link, so that
+    the target treats it as a new version. `purpose` is `change` if a replica with an unknown id must get new tags or a
+    new lock, and `overwrite` if an operator allows the version to replace a newer one. Only the state machine sets
+    these two fields.
     """
 
     link: int
@@ -134,7 +135,8 @@ class VersionReplication(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"by_client": 4}
 
     def delivery_on_link(self, link: int) -> Delivery | None:
-        """Return the version's delivery state on a link, or None if the version is not replicated over that link."""
+        """Return the version's replication state on a link (the connection of its bucket to one target), or None if the
+        version is not replicated over that link."""
         return next((one for one in self.deliveries if one.link == link), None)
 
 
@@ -169,9 +171,10 @@ class VerificationCursor(msgspec.Struct, frozen=True, array_like=True):
 class Verification(msgspec.Struct, frozen=True, array_like=True):
     """The state of a comparison of a bucket with its replication target. It is finished when `position` is None.
 
-    `turn` changes with each step. `date_ms` is the start time while it runs, and the end time afterwards. `cause` is
-    set if the cluster started it automatically. A pass that has `repaired` versions is followed by a pass that only
-    compares. `unsendable` is the value of the link's counter before the first step.
+    `turn` is a number that changes with each step, so that an outdated step is ignored. `date_ms` is the start time
+    while the comparison runs, and the end time afterwards. `cause` is set if the cluster started the comparison
+    automatically. A pass that has `repaired` versions is followed by a pass that only compares. `unsendable` is the
+    link's count of versions that cannot be replicated, as of before the first step.
     """
 
     turn: int
@@ -249,8 +252,8 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BacklogEntry(msgspec.Struct, frozen=True, array_like=True):
-    """A version in a replication backlog, waiting since `since_ms`. `turn` changes whenever the version must be sent
-    again. `error` is the error of the last attempt."""
+    """A version in a replication backlog, waiting since `since_ms`. `turn` is a number that changes whenever the
+    version is queued again. `error` is the error of the last attempt."""
 
     key: str
     revision: int

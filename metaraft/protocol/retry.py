@@ -60,7 +60,7 @@ ATTEMPT_TIMEOUT_S = 1.5
 """The timeout of one attempt at one member. It is long enough for the members to replace a paused leader."""
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
-"""Bounds of the backoff between rounds without a leader. An election takes 0.5 to 1 s."""
+"""Bounds of the backoff after all members were tried and none was the leader. An election takes 0.5 to 1 s."""
 
 NOT_AFTER_MARGIN_MS = 1000
 """The margin that is added to a command's `not_after` deadline, because the actual state time may be ahead of the state
@@ -100,7 +100,7 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 
 class Backoff(NamedTuple):
-    """The instruction to wait before the next round of attempts, because no member was the leader."""
+    """The instruction to wait before trying the members again, because none of them was the leader."""
 
     seconds: float
 
@@ -148,7 +148,7 @@ class ClusterView:
             self.leader = None
 
     def record_state_time(self, state_time_ms: int, now: float) -> None:
-        """Record the state time that a member has sent."""
+        """Record the state time (the clock of the replicated metadata) that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
 
     def record_slow_sync(self, sync_s: float, now: float) -> None:
@@ -176,8 +176,8 @@ class ClusterView:
         return answer
 
     def state_time_ms(self, now: float) -> int:
-        """Estimate the current state time: the last value received plus the time elapsed since. Returns 0 until a value
-        has been received."""
+        """Estimate the current state time (the clock of the replicated metadata): the last value received plus the time
+        elapsed since. Returns 0 until a value has been received."""
         return self._seen_ms + int((now - self._seen_at) * 1000) if self._seen_ms else 0
 
     def has_quorum(self, now: float, since: float = -math.inf) -> bool:
@@ -256,7 +256,8 @@ class RetryState:
         if has_quorum and now + ATTEMPT_TIMEOUT_S < self._deadline + DEADLINE_EXTENSION_S_MAX:
             self._extension_s = min(DEADLINE_EXTENSION_S_MAX, now + BUSY_EXTENSION_S - self._deadline)
             self._excluded.clear()
-            return Backoff(self._members.backoff_s(0))  # a commit needs a later `not_after` before it is sent again
+            # Return to the caller first, because a commit needs a later deadline (`not_after`) before it is sent again.
+            return Backoff(self._members.backoff_s(0))
         raise self._final_error(None, has_quorum=has_quorum) from self._last
 
     def handle_failure(self, error: TrilithError) -> None:
@@ -321,7 +322,7 @@ class CommitCall[R]:
         self._objects = objects
         self._access_subjects = access_subjects
         self._origin = origin
-        self._not_after_ms: int | None = None  # excludes the deadline extension
+        self._not_after_ms: int | None = None  # the command's deadline, without the extension for slow disks
 
     def next(self, now: float) -> Send | Backoff:
         """Return the next step of the commit.
@@ -380,7 +381,7 @@ class CommitCall[R]:
                 "OutcomeUnknown",
                 "an earlier attempt of this request may have been applied, but its stored result has expired",
             )
-        self._not_after_ms = None  # nothing was applied, and the state time is known now: retry with a new not_after
+        self._not_after_ms = None  # nothing was applied, and the cluster's time is known now: retry with a new deadline
         return None
 
 

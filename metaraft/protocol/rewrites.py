@@ -74,7 +74,8 @@ def storage_goal(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
     if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):
         return StorageGoal(scheme)
     if not isinstance(stored.body, Parts | AssembledBody) or stored.encryption_mode == "customer":
-        # Inline bodies are never compressed, and the steward cannot decrypt SSE-C data.
+        # Compression stays as it is: inline bodies are never compressed, and the steward cannot decrypt SSE-C data to
+        # compress it.
         return StorageGoal(scheme, encrypt)
     if bucket.compression.applies_to(is_encrypted=encrypt or stored.encryption is not None):
         return StorageGoal(scheme, encrypt, compress=encrypt or not stored.body.compressed)
@@ -124,7 +125,8 @@ class RewriteDraft(msgspec.Struct, frozen=True, array_like=True):
 
 
 class QueuedRewrite(msgspec.Struct, frozen=True, array_like=True):
-    """A version of `size` bytes that needs a rewrite to reach `goal`. `error` is the code of its last failure."""
+    """A version of `size` bytes that must be rewritten to get the storage format `goal`. `error` is the code of its
+    last failure."""
 
     goal: StorageGoal
     size: int

@@ -48,8 +48,8 @@ class ScanTally(msgspec.Struct, array_like=True):
 
 
 class SliceScan(msgspec.Struct, array_like=True):
-    """The progress of the repair scan number `scan` in the slice `number`, or in all chunks if `number` is None. All
-    work up to `cursor` is committed. The cursor is None when the slice is finished."""
+    """The progress of the repair scan number `scan` in the slice (range of chunk ids) `number`, or in all chunks if
+    `number` is None. All work up to `cursor` is committed. The cursor is None when the slice is finished."""
 
     number: int | None
     scan: int

@@ -25,7 +25,7 @@ STEWARD_REST_MS_MAX = 900_000
 because state time may run twice as fast as real time."""
 
 SKIPPED_ROWS_MAX = 1000
-"""The maximum number of rows of other stewards' slices that one query of a work queue skips. Skipping them takes a few
+"""The maximum number of rows assigned to other stewards that one query of a work queue skips. Skipping them takes a few
 milliseconds."""
 
 
@@ -58,7 +58,7 @@ class Share(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def fraction(self) -> float:
-        """The fraction of all slices that this share contains."""
+        """The fraction of all background work that this steward's share contains."""
         return self.slices.bit_count() / SLICES
 
 
@@ -90,8 +90,8 @@ class BlockingReasons(NamedTuple):
         return self.slices or ({self.summary: ALL_SLICES} if self.summary else {})
 
     def reason_for_share(self, share: Share) -> str | None:
-        """Return the reason why a share's work is blocked, or an empty string if it is not blocked. Returns None if its
-        slices have different reasons."""
+        """Return the reason why the work that is assigned to one steward (`share`) is blocked, or an empty string if it
+        is not blocked. Returns None if different parts (slices) of that work have different reasons."""
         for text, slices in self.slices_by_reason.items():
             if slices & share.slices:
                 return None if share.slices & ~slices else text

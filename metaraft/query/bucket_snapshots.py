@@ -172,7 +172,8 @@ def list_view_versions(view: BucketView, query: ListVersions, rows_max: int) -> 
             )
         elif group is None:
             row = step.row_key, step.value
-            # The page may start within a key.
+            # The page may start among the versions of the marker's key, so the first version listed need not be the
+            # latest.
             latest = key != last and (key != marker or view.current_version_row(key) == row)
             needs_full_version = query.with_details or query.with_attributes
             value = _encoded_version_in_view(view, step) if needs_full_version else step.value

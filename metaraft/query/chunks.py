@@ -123,8 +123,8 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
 
 
 def _chunk_rows(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the chunk rows after the query's cursor, limited to its slice if it has one. A slice is one range of rows
-    under each scheme."""
+    """Yield the chunk rows after the query's cursor, limited to the query's slice (range of chunk ids) if it has one. A
+    slice is one contiguous range of rows under each scheme."""
     begin = space_key(space, Kind.CHUNK)
     if query.slice_number is None:
         yield from scan_after(rows, begin, query.cursor)

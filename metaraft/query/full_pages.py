@@ -38,7 +38,8 @@ def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Fa
         pages.append(page)
         left, size = left - page_size(page), size + len(msgspec.msgpack.encode(page))
         is_late = time.monotonic() > until if isinstance(rows, ThreadReader) else len(pages) == _SCANS_WITHOUT_THREAD
-        # An RPC frame holds twice PAGE_BYTES_MAX.
+        # Stop at half of PAGE_BYTES_MAX, so that one more scan still leaves the page below the RPC frame limit of twice
+        # PAGE_BYTES_MAX.
         if page.next_after is None or left <= 0 or is_late or size > PAGE_BYTES_MAX // 2:
             names = {entries_field(page), "prefixes"} & {*page.__struct_fields__}
             joined = {name: tuple(entry for one in pages for entry in getattr(one, name)) for name in names}

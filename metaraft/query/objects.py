@@ -160,7 +160,8 @@ def _build_object_result(
 
 def _decode_version_cached(row: bytes) -> Version:
     """Decode a version row, using a cache for long rows. Safe to call from any thread."""
-    # The cache key covers revision and time; comparing entire rows is faster than hashing them.
+    # The cache key is the row's length and first bytes (revision and time). Comparing the entire row on a hit is faster
+    # than hashing it.
     name = len(row), row[:32]
     if (known := _decoded_version_cache.get(name)) is not None and known[0] == row:
         return known[1]
@@ -192,7 +193,8 @@ type _Row = tuple[bytes, bytes]
 def newest_version_row(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
     """Return the row of a key's newest version, which may be a delete marker, or None if the key has no version."""
     versions = versions_prefix(bucket.space, bucket.bucket_id, key)
-    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):  # makes a small GET about 10 % faster
+    # An unversioned key has one row, so a simpler lookup suffices; it makes a small GET about 10 % faster.
+    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):
         return rows.find_single_row(versions, versions_range_end(versions))
     return rows.first(versions, versions_range_end(versions))
 

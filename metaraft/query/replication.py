@@ -49,7 +49,8 @@ def _links_with_oldest_waiting_time(
 
 
 def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
-    """Return one page of a replication link's backlog. Each key costs one seek, or two in an `express` query."""
+    """Return one page of the versions that wait to be replicated to one target. Each key costs one seek, or two if the
+    query lists only high-priority keys (`express`)."""
     link, share = stored.find_link(rows, space, query.link), share_for_query(rows, query.epoch)
     if link is None or link.removed or not share.slices:
         return BacklogFound(())
@@ -68,7 +69,7 @@ def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) ->
                 return BacklogFound(tuple(found), key.decode())
         elif query.express:
             waiting = stored.next_backlog_entry(rows, space, link.link_id, key.decode())
-            assert waiting is not None, "a key in the express replication queue must have a version in the backlog"
+            assert waiting is not None, "a key in the priority replication queue must have a version in the backlog"
             found.append(waiting)
         else:
             found.append(stored.decode_waiting(row[1]))

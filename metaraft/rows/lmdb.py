@@ -153,7 +153,7 @@ def open_file_read_only(file: Path, *, readahead: bool = True) -> lmdb.Environme
     """Open a database file read-only. No other process may change the file. Nothing is written, not even a lock
     file."""
     size = file.stat().st_size
-    # read-ahead only helps for a compacted copy, whose pages are in key order.
+    # Read-ahead in a large file only helps if the file is a compacted copy, whose pages are in key order.
     if file.name == DATA_FILE and size > cacheable_database_bytes():
         readahead = False
     return lmdb.open(

@@ -59,8 +59,8 @@ def backlog_entry_key(space: int, link: int, key: str, revision: int) -> bytes:
 
 
 def backlog_priority_key(space: int, link: int, key: str) -> bytes:
-    """Return the key of the empty row that gives an object priority in a replication backlog over the existing versions
-    of other objects."""
+    """Return the key of the empty row that makes replication send this object before the pre-existing versions of other
+    objects in the backlog."""
     return backlog_prefix(space, link, b"e") + key.encode() + b"\x00"
 
 

@@ -61,8 +61,8 @@ def find_rewrite_progress(rows: Reader, bucket: Bucket) -> RewriteProgress | Non
 
 
 def iter_part_heads(rows: Reader, space: int, body: Body) -> Iterator[Part | PartHead]:
-    """Yield the parts of an object's body in order. For a multipart upload, yield only the part heads, without reading
-    the chunk references."""
+    """Yield the parts of an object's body in order. For a multipart upload, yield only each part's size, ETag and
+    checksums (`PartHead`), without reading the chunk references."""
     if isinstance(body, Parts):
         yield from body.parts
     elif isinstance(body, AssembledBody):

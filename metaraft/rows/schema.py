@@ -24,7 +24,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | INLINE_POLICY | `u`, `g` or `r`, id, `0x00`, name | document of an inline policy |
 | POLICY_DOCUMENT | policy's id, `0x00`, number | document of a version of a managed policy |
 | ACCESS_CHANGES | | the subjects of the latest changes of access rules, from level 3 on |
-| NAMED_KEY | name, `0x00`; then key id, version | `NamedKey`; then the `KeyUse` of each version that has any |
+| NAMED_KEY | name, `0x00`; then key id, version | `NamedKey`; then the `KeyVersionUsage` of each used version |
 | SETTING | space, bucket id, name | a bucket's setting, as encoded by the API |
 | STEWARDSHIP | | `LeaseRow`: the steward's lease |
 | SHARES, RESERVATIONS | | the slices of each steward; until when the stewards have reserved each common rate |
@@ -60,7 +60,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | EDGE | name | `Edge` |
 | BACKUP | space, destination | `BackupRecord` |
 | PAUSE | | empty: the cluster was restored, and not yet resumed |
-| REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
+| REPLICATION | space, `r` and bucket id, or `l` and link id | a bucket's `ReplicationRuleSet`; a `Link` |
 | REPLICATION | space, `d` and link id, or `a` and revision | some `Difference`s of a link; an `AncestorCluster` |
 | BACKLOG | space, link id, `e`, key, `0x00` | empty: a key that has priority in the backlog |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `BacklogEntry`; and an empty row under `d`, date, revision |
@@ -214,7 +214,8 @@ class State(msgspec.Struct, array_like=True):
 
     @property
     def results_ms(self) -> int:
-        """The clock by which stored command results expire. It runs no faster than the state time or real time."""
+        """The current time of the clock by which stored command results expire. This clock runs no faster than the
+        timestamps in the log (the state time) or real time."""
         return self.state_time_ms - self.gained_ms
 
     @property

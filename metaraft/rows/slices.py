@@ -1,4 +1,5 @@
-"""Reads the rows that assign slices of the background work to the stewards. `metaraft.state.slices` writes them."""
+"""Reads the rows that assign slices (partitions of the background work) to the stewards. `metaraft.state.slices` writes
+these rows."""
 
 import msgspec
 
@@ -31,10 +32,11 @@ def read_steward_shares(rows: Reader) -> StewardShares:
 
 
 def slices_of_epoch(rows: Reader, epoch: int) -> int:
-    """Return the slices of the work that a command with this epoch covers, as a bit mask.
+    """Return the slices (partitions of the background work) that a steward's command with this epoch may work on, as a
+    bit mask.
 
-    `fenced_by_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and a share
-    that has ended covers none.
+    `fenced_by_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and the
+    epoch of a share that has ended covers none.
     """
     if epoch <= LEASE_EPOCH_MAX:
         return ALL_SLICES

@@ -33,13 +33,14 @@ def _preload_and_copy(value: memoryview) -> bytes:
 
 
 class ThreadReader(GapVerifyingReader):
-    """A `GapVerifyingReader` for use in a thread. It releases the GIL while it waits for pages."""
+    """A row reader for use in a thread. Like `GapVerifyingReader` it checks that no damaged page hides a row, but it
+    releases the GIL while it waits for pages."""
 
     copy = staticmethod(_preload_and_copy)
 
     @override
     def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the rows in [start, stop) without verifying the gaps between them.
+        """Iterate over the rows in [start, stop) without verifying that no damaged page hides a row.
 
         The leaf pages are prefetched, because waiting for each of them would take most of the time.
         """

@@ -326,9 +326,11 @@ class GapVerifier:
         self._root, self._leaf, self._branches = root, 0, {}
 
     def verify_gap_within_leaf(self, found: memoryview) -> int:
-        """Verify the gap between the key that a cursor has `found` and the preceding key, if both are in the same leaf.
+        """Verify that no row is hidden between the key that a cursor has `found` and the preceding key, if both are in
+        the same leaf.
 
-        Returns the page number of that leaf. Otherwise returns 0, and the caller must check the gap with `verify`.
+        Returns the page number of that leaf. Otherwise returns 0, and the caller must check the range between the two
+        keys with `verify`.
         """
         tree = self.tree
         _find_buffer(found, address := ctypes.c_void_p(), _LENGTH)

@@ -113,7 +113,7 @@ class GapVerifyingReader:
         self._gaps.verify(start, stop)
 
     def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Iterate over the rows in [start, stop) without verifying the gaps between them.
+        """Iterate over the rows in [start, stop) without verifying the pages between adjacent rows.
 
         This takes less than half the time of `scan`, but a damaged page may hide rows.
         """
@@ -240,7 +240,8 @@ class GapVerifyingRows(LmdbRows):
         search, leaf = self._searches[key[:1]], 0
         if not is_new:
             self._txn.put(key, stored)
-            # The row was new after all; only `put_local` writes a row without knowing that.
+            # The row is new although `is_new` is false. That happens only in `put_local`, which does not know whether
+            # its row exists.
             if search.low < key < search.high:
                 search.low = key
         elif search.low < key < search.high or self._find_and_cache_gap(search, key, key + b"\0") is None:

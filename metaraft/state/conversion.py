@@ -75,7 +75,7 @@ def start_bucket_conversion(counters: Counters, bucket: Bucket) -> None:
     for number, kind in enumerate((Kind.PAST, Kind.VERSION, Kind.UPLOAD), REVISION_MAX - 2):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         if kind == Kind.PAST and counters.rows.first(start, prefix_range_end(start)) is None:
-            continue  # for compatibility: earlier releases write no CONVERSION row for PAST rows
+            continue  # for compatibility: earlier releases write no CONVERSION row for preserved versions
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
         counters.rows.put(row_key, encode_row(Conversion(start, prefix_range_end(start))))
 

@@ -59,7 +59,8 @@ class Counters:
     """The command that is being applied."""
 
     has_woken_stewards = False
-    """Whether the last `RenewShare` command ended the idle period of a steward. The value is not stored in any row."""
+    """Whether the last `RenewShare` command (a steward's lease renewal) woke another steward that was idle. The value
+    is not stored in any row."""
 
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
@@ -197,7 +198,8 @@ class Counters:
     def add_to_usage_row(self, key: bytes, size: int, objects: int) -> None:
         """Add bytes and objects, which may be negative, to the usage total in the row `key`.
 
-        The row is a total for snapshots (KEPT), for restored versions (TWIN) or for compression (SAVING).
+        The row has the total of the versions that snapshots preserve (KEPT), of restored versions that share their
+        content (TWIN), or of the bytes that compression saves (SAVING).
         """
         counted = self._usage_row_changes.setdefault(key, [0, 0])
         counted[0] += size

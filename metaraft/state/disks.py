@@ -72,7 +72,8 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
         return changed
     counters.put_disk(msgspec.structs.replace(old, state="removed", down_since_ms=None))
     seat = old.seat or old.disk_id
-    seat = b"" if seat == disk.disk_id else seat  # the original disk has returned to its own position
+    # `seat` is the id of the first disk in this position, so it is empty if that disk returns.
+    seat = b"" if seat == disk.disk_id else seat
     counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat, pool=old.pool))
     return _request_replica_scan(counters, space)
 

@@ -171,7 +171,7 @@ def _replace_inventory(counters: Counters, bucket: Bucket, old: Inventory | None
         if old.running is not None and (new is None or new.running is None):
             for number in range(old.running.files):
                 rows.delete(report_file_key(bucket, old.running, number))
-            # The result is ignored. The removal fails if a user has already removed the snapshot, or has started a job
+            # Errors are ignored. Removing the snapshot fails if a user has already removed it, or has started a job
             # that reads it.
             remove_snapshot(
                 counters,

@@ -255,7 +255,7 @@ def _finish_job(counters: Counters, space: int, job: BucketJob, state: JobState,
     rows.delete(job_key(space, job.job_id))
     rows.insert(job_key(space, job.job_id, Kind.ENDED_JOB), encode_row(job))
     _update_pins_and_busy_prefixes(counters, space, job.scope)
-    # The removal fails, and the snapshot stays, if another job also reads it.
+    # Removing the clone's source snapshot fails if another job also reads it; the snapshot then stays.
     if job.scope.kind == "clone" and job.snapshot:
         remove_snapshot(
             counters, _get_job_bucket(counters, job.scope.bucket), RemoveSnapshot(job.scope.bucket, job.snapshot)

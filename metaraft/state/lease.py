@@ -42,7 +42,8 @@ _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 
 
 def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Result:
-    """Acquire or renew the steward lease for a steward that holds no share of the work, as below feature level 4.
+    """Acquire or renew the steward lease without requesting a share of the background work, as stewards do below
+    feature level 4.
 
     The command has the epoch 0 to acquire the lease, and the current epoch to renew it.
     """
@@ -80,7 +81,7 @@ def invalid_steward_name(holder: str) -> Failed | None:
 
 
 def is_unexpired(counters: Counters, renewed_ms: int) -> bool:
-    """Return whether a lease or a share that was last renewed at `renewed_ms` is still valid."""
+    """Return whether a steward's lease or work assignment that was last renewed at `renewed_ms` is still valid."""
     return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
 
 

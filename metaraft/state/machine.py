@@ -346,9 +346,10 @@ _PERIODIC_COMMANDS = frozenset(
 
 
 def _counts_as_change(counters: Counters, command: object, result: Result) -> bool:
-    """Return whether one of the steward's periodic commands counts as a change.
+    """Return whether one of the steward's periodic commands counts as cluster activity, so that the cluster is not
+    idle.
 
-    It counts if it has found work, comes from a new steward, or must wake the other stewards.
+    It counts if it has found work, comes from a new steward, or must wake the other stewards from being idle.
     """
     match result:
         case ReferencesReleased():
@@ -486,7 +487,8 @@ class Machine:
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
-        # A leader that supports the needed version refuses such a command before it enters the log.
+        # Only a safeguard: a leader that knows which feature level the command needs refuses such a command before it
+        # enters the log.
         if not self._has_checked_versions and (needed := required_level(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope

@@ -64,8 +64,8 @@ def resolve_original(
     if existing is None and revision_of_generated_id(bucket, wanted) <= counters.revision(bucket.space):
         return original
     if existing is not None and newest is not None and _matches_original(existing, original, content):
-        # If a replica of an older version has arrived on top of the existing version, this version must be stored
-        # again, so that the older replica does not stay current.
+        # If a replica of an older version has arrived after the existing version and hides it, the existing version
+        # must be stored again, so that the older version does not stay current.
         is_hidden = existing.row_key != newest.row_key and newest.version.origin.source
         if origin is None or not (original.is_sent_again or is_hidden):
             existed = properties_for_conditions(newest) is not None

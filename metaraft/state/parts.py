@@ -93,7 +93,8 @@ def list_open_uploads(counters: Counters, bucket: Bucket, limit: int) -> list[Op
 
 
 def read_part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
-    """Return the metadata of an upload's parts, without their chunk references, by ascending part number."""
+    """Return the size, ETag and checksums of each part of an upload, without the chunk references, by ascending part
+    number."""
     heads = upload_parts_prefix(space, upload_id)
     parts = (decode_part_head(value) for _, value in counters.rows.scan(heads, prefix_range_end(heads)))
     return {head.number: head for head in parts}

@@ -94,8 +94,8 @@ def set_replication(counters: Counters, bucket: Bucket, command: SetReplication)
 
 
 def request_link_checks(counters: Counters, bucket: Bucket, _command: RequestLinkCheck) -> Result:
-    """Ask the steward to check all replication targets of a bucket and to retry failed versions. The request is stored
-    in each link."""
+    """Request that the steward checks all replication targets of a bucket and retries the failed versions. The request
+    is stored in the bucket's record for each target (`Link`)."""
     revision = counters.next_revision(bucket.space)
     for link in stored.links_of(counters.rows, bucket):
         put_link(counters, bucket.space, replace(link, asked=revision, answered=0))
@@ -103,7 +103,7 @@ def request_link_checks(counters: Counters, bucket: Bucket, _command: RequestLin
 
 
 def drop_replication(counters: Counters, bucket: Bucket) -> None:
-    """Delete the replication rules and the links of a bucket, if it has any."""
+    """Delete the replication rules of a bucket and its record for each target (`Link`), if it has any."""
     if bucket.replication:
         counters.rows.delete(stored.replication_rules_key(bucket))
         for link in list(stored.links_of(counters.rows, bucket)):
@@ -139,7 +139,7 @@ def _remove_link(counters: Counters, space: int, link: Link) -> None:
 
 
 def advance_link(counters: Counters, space: int, command: AdvanceLink) -> Result:
-    """Do one batch of background work for a replication link.
+    """Do one batch of background work for a replication link, which connects a bucket to one target.
 
     For a removed link, delete rows of its backlog. Otherwise continue the scan for existing versions to replicate.
     """

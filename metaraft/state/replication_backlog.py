@@ -46,15 +46,16 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 def check_replica_not_superseded(origin: VersionOrigin | None, newest: Version | None) -> Failed | None:
-    """Return the error ReplicaSuperseded if the key already has an incoming replica or a newer version, or None."""
+    """Return the error ReplicaSuperseded if the key already has the version that is arriving by replication, or a newer
+    version. Otherwise return None."""
     if origin is None or newest is None or origin.is_newer_than(newest.origin):
         return None
     return refused("ReplicaSuperseded", "the key already has this version or a newer one")
 
 
 def replication_state_for_origin(origin: VersionOrigin | None) -> VersionReplication | None:
-    """Return the value of the field `replicas` for a new version. The version is an incoming replica if `origin` is
-    set."""
+    """Return the initial replication state (`Version.replicas`) of a new version. If `origin` is set, the version was
+    replicated here from another site."""
     return None if origin is None else VersionReplication(origin)
 
 
@@ -128,7 +129,8 @@ def replicate_version_change(
 
 
 def _sender_version_of_replica(counters: Counters, delivery: Delivery) -> str:
-    """Return the `sender_version` that the target of a delivery puts into changes of its replica.
+    """Return the value by which a replication target identifies its replica (`sender_version`) when it replicates a
+    change of that replica back to this site.
 
     The replica's version id cannot be used for this, because the replicas at all targets have the same id.
     """
@@ -235,7 +237,8 @@ def _scan_key_early(counters: Counters, bucket: Bucket, link: Link, key: str) ->
 
 
 def mark_link_copying(counters: Counters, space: int, link_id: int) -> None:
-    """Mark a link as copying existing versions, because such versions have entered its backlog."""
+    """Record that a replication link is copying the versions that existed before its rule, because such versions have
+    entered its backlog."""
     if counters.state.level >= LINK_VERIFICATION_LEVEL and not (link := get_link(counters, space, link_id)).copying:
         put_link(counters, space, replace(link, copying=True))
 
@@ -296,8 +299,8 @@ def _mark_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: 
 
 
 def _uncount_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
-    """If a version outside the backlog was counted as unsendable on a link, count it as settled (deleted or queued
-    again)."""
+    """If a version outside the backlog was counted as impossible to replicate on a link, offset that count by
+    incrementing the link's `settled`. Call this when the version is deleted or queued again."""
     delivery = version.delivery_on_link(link_id)
     if delivery is not None and delivery.state == "failed" and counters.state.level >= LINK_VERIFICATION_LEVEL:
         link = get_link(counters, bucket.space, link_id)
@@ -347,7 +350,8 @@ def enqueue_for_replication(
 
 
 def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
-    """Return the version with a new replication state for one link. Its states for removed links are dropped."""
+    """Return the version with `delivery` as its replication state for one target. Its states for targets that were
+    removed are dropped."""
     others = (one for one in _deliveries_of(version) if one.link != delivery.link and one.link in bucket.replication)
     return replace(version, replicas=VersionReplication(version.origin, (*others, delivery)))
 

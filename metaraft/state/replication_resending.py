@@ -2,9 +2,9 @@
 
 This is needed if a version's replica is missing or wrong, or if the version has become current again.
 
-Replication deletes no version at a target, and S3 cannot insert a version below another. So such a version gets a later
-origin on its link, and arrives as a new version. The key's current version is sent after it, so that it is also the
-current version at the target.
+Replication deletes no version at a target, and S3 cannot insert a version below another. So such a version is sent with
+a later `VersionOrigin`, by which the target orders replicas, and arrives as a new version. The key's current version is
+sent after it, so that it is also the current version at the target.
 """
 
 from msgspec.structs import replace
@@ -33,7 +33,8 @@ def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str
     if not bucket.replication or counters.state.level < LINK_VERIFICATION_LEVEL:
         return
     for link in stored.links_of(counters.rows, bucket):
-        # Deleting a replica must not hide the original at the other site.
+        # Whether the target may have the removed version. A removed replica counts only if it is a delete marker,
+        # because deleting a replica must not hide the original at the other site.
         may_be_there = (
             is_delete_marker(removed) if removed.origin.source else removed.delivery_on_link(link.link_id) is not None
         )
@@ -68,9 +69,10 @@ def resend_version(
 def keep_replica_order(
     counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin
 ) -> None:
-    """Keep the versions of a key in order at the target, after one of them was sent again with the origin `sent`.
+    """Keep the versions of a key in order at the replication target, after one of them was sent again.
 
-    If the key's next waiting version has an earlier origin, it is queued again with a later origin.
+    The target orders replicas by their `VersionOrigin`, and `sent` is the value that this version was sent with. If the
+    key's next waiting version has an earlier value, it is queued again with a later value.
     """
     if (waiting := stored.next_backlog_entry(counters.rows, bucket.space, link_id, key, revision)) is not None:
         [version] = read_newest_versions(counters, bucket, key, 1, below=waiting.revision + 1)

@@ -114,7 +114,8 @@ def record_verification_step(counters: Counters, space: int, command: RecordVeri
     if new.repairs and new.repaired and (new.position is None or new.position.side == "target"):
         again = replace(_restart_verification(counters, space, new), repairs=False, overwrites=False)
         stored.replace_verification(rows, space, link, again)
-    # finished; its count of unsendable versions also corrects what feature levels below 4 did not count.
+    # The verification is finished. Its count of the versions that cannot be replicated also corrects the link's
+    # counter, which feature levels below 4 left incomplete.
     elif new.position is None:
         ended = replace(new, date_ms=counters.state.date_ms)
         put_link(counters, space, replace(link, verification=ended, settled=new.unsendable - found["left_out"]))

@@ -56,7 +56,8 @@ def remove_from_rewrite_queue(counters: Counters, bucket: Bucket, version_row: b
 
 
 def release_draft(counters: Counters, bucket: Bucket, draft: RewriteDraft | None) -> tuple[PartRows, ...]:
-    """Discard the draft of an unfinished rewrite. Returns its parts, which must go to the trash."""
+    """Discard the parts that an unfinished rewrite has stored so far (its draft). Returns these parts, which must go to
+    the trash."""
     return () if draft is None else release_body(counters, bucket.space, AssembledBody(draft.upload_id, ())).rows
 
 

@@ -146,10 +146,11 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
 
 
 def _references_before(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] | None:
-    """Return the references of a partly staged part that precede the index `start`, or None if `start` does not
-    continue the part.
+    """Return the chunk references of a partly rewritten part that precede the index `start`, or None if `start` does
+    not continue the part.
 
-    Each attempt to encrypt a part has its own key and seal, so the references of two attempts must not be joined.
+    Each attempt to encrypt a part has its own encryption key and `seal`, so the references of two attempts must not be
+    joined.
     """
     if not start:
         return ()
@@ -159,8 +160,8 @@ def _references_before(begun: Part | None, start: int, seal: bytes) -> tuple[Chu
 def _continues_at_offset(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
     """Return whether the command's new chunks start at the byte offset where the `kept` references end.
 
-    Two attempts may split a part into different chunks, and an unencrypted part has no seal that distinguishes the
-    attempts.
+    Two attempts to rewrite a part may split it into different chunks. Only an encrypted part has a `seal` that
+    distinguishes the attempts.
     """
     return not (command.compress or command.decompress) or command.offset == _total_length(kept)
 
@@ -170,9 +171,10 @@ def _will_be_compressed(goal: StorageGoal, source: Part) -> bool:
 
 
 def _read_source_part(counters: Counters, queued_version: _QueuedVersion, number: int) -> tuple[PartHead, Part]:
-    """Return the head and the content of a part of the version that is being rewritten.
+    """Return the metadata (size, ETag, checksums) and the chunk references of a part of the version that is being
+    rewritten.
 
-    For a part that is stored inside the version's row, the head is constructed.
+    A part inside the version's row has no stored `PartHead`, so one is constructed.
     """
     body, space = queued_version.found.version.body, queued_version.bucket.space
     if isinstance(body, Parts):
@@ -299,7 +301,8 @@ def _check_rewrite_matches(queued_version: _QueuedVersion, command: Rewrite) -> 
 
 
 def _embed_draft_parts(counters: Counters, space: int, body: AssembledBody) -> Body:
-    """Delete the separate part rows of a draft, and return a body that stores these parts inside the version's row."""
+    """Delete the separate rows of a version's rewritten parts, and return a body that stores these parts inside the
+    version's row."""
     parts = tuple(iter_body_parts(counters, space, body))
     for number, _ in body.parts:
         counters.rows.delete(part_key(space, body.upload_id, number))

@@ -69,7 +69,8 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     )
     granted = grant_lease(counters, command.holder, command.lease_epoch, rest_ms)
     lease_epoch = granted.epoch if isinstance(granted, LeaseGranted) else 0
-    # The feature level was raised while the steward was working under its lease.
+    # The feature level was raised while the steward was doing all work under its lease. It must stop before it gets a
+    # share of the work.
     if command.is_working and 0 < command.epoch == lease_epoch:
         return ShareGranted(lease_epoch, Share(lease_epoch), must_stop=True)
     shares, now_ms = read_steward_shares(counters.rows), counters.state.state_time_ms
@@ -79,11 +80,12 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
         if _is_senders_share(one, command) or is_unexpired(counters, one.renewed_ms)
     }
     own, epoch = held.get(command.holder), shares.epoch
-    # A delayed command, or another process with the same name.
+    # The command is delayed, or comes from another process with the same name, so it gets no work.
     if own is not None and not _is_senders_share(own, command):
         return ShareGranted(lease_epoch, NO_SHARE)
     if own is None and not lease_epoch and read_lease(counters).holder == command.holder:
-        # The steward has restarted, and requests of its previous process may still be in flight.
+        # The steward has restarted. It gets no work yet, because requests of its previous process may still be in
+        # flight.
         return ShareGranted(0, NO_SHARE)
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
@@ -96,11 +98,11 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
 
 
 def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
-    """Wrap a command handler so that the command fails with StaleSteward unless its epoch belongs to a current share of
-    the work.
+    """Wrap a command handler so that the command fails with StaleSteward unless its epoch is that of a steward's
+    current share of the background work.
 
-    A command with the epoch of the lease fails with NoSlices instead, because StaleSteward would also stop the other
-    workers of a steward of an earlier release.
+    A command with the epoch of the steward lease fails with NoSlices instead, because StaleSteward would also stop the
+    other workers of a steward of an earlier release.
     """
     by_lease = fenced_by_lease(apply)
 
@@ -188,8 +190,8 @@ def _must_wait_for_lease_holder(counters: Counters, stewards: Sequence[str]) -> 
 
 
 def _fair_slices(held: Sequence[HeldShare], own: HeldShare) -> int:
-    """Return the slices that a steward should hold next, as a bit mask. The steward keeps as many of its current slices
-    as possible."""
+    """Return the slices (partitions of the background work) that a steward should be assigned next, as a bit mask. The
+    steward keeps as many of its current slices as possible."""
     count = SLICES // len(held) + (held.index(own) < SLICES % len(held))
     numbers = own.share.slice_numbers + _unassigned_slices(held).slice_numbers
     return own.share.slices if len(numbers) < count else sum(1 << number for number in numbers[:count])

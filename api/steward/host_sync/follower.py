@@ -58,7 +58,8 @@ _log = get_logger("identity")
 
 
 class HostSync:
-    """Registers this host's keys, applies the shared files, seals them for new hosts, and reports the host's state."""
+    """Keeps this host in sync with the cluster: registers its keys, applies the files that all hosts share, encrypts
+    these files for new hosts, and reports the host's state."""
 
     def __init__(self, config: Config, meta: MetaClient, me: NodeIdentity) -> None:
         self._config = config
@@ -70,7 +71,7 @@ class HostSync:
         self._registered: object = None
         self._reported: HostState | None = None
         self._synced: SyncState | None = None
-        # (inputs of the last round that found nothing to do, its time).
+        # The inputs and the time of the last synchronization that found nothing to do.
         self._settled: tuple[object, float] = (None, 0.0)
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -121,7 +122,7 @@ class HostSync:
         """Return this host's keys. They are read again when the configuration or the folder `tls` has changed."""
         config = self._config
         version = (self._config_version, file_version(config.path(config.identity.tls)))
-        # Retry without an address, since the host name may not have resolved yet.
+        # Also collect the keys again if they lack an address, since the host name may not have resolved earlier.
         if self._own is None or self._own[0] != version or not self._own[1].address:
             self._own = await trio.to_thread.run_sync(
                 lambda: (version, collect_host_keys(config), own_recipient(config))
@@ -150,7 +151,8 @@ class HostSync:
         return True
 
     async def _discard_fork_versions(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
-        """Forget the item versions that this host applied on a fork of the cluster, which the log does not have.
+        """Forget the versions of shared files and settings that this host applied on a fork (a diverged copy) of the
+        cluster, and that the Raft log does not have.
 
         Returns the items that keep the fork's content, because the log has no version of them. The only host of a
         cluster keeps all its versions: its metadata was rolled back, and a recovery may need its keys.
@@ -181,7 +183,7 @@ class HostSync:
             files = await share_items(config, meta, recipient, {CA_KEY: read_item(config, CA_KEY)})
         elif (
             MINIO_CONFIG not in {*items, *of_fork} and item_files(config, MINIO_CONFIG)[0].exists()
-        ):  # the file was created before the cluster had other hosts
+        ):  # share a MinIO configuration file that was created before the cluster had other hosts
             files = await share_items(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share_items(config, meta, recipient, {})
@@ -199,7 +201,8 @@ class HostSync:
 
 
 def _can_share(config: Config, name: str) -> bool:
-    """Return whether an item is expected to be equal on all hosts, even before any host has shared it."""
+    """Return whether a shared item (a setting or a group of files) is expected to be equal on all hosts, even before
+    any host has shared it."""
     return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING_PREFIX + key for key in setting_keys(config)))
 
 

@@ -76,8 +76,8 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     if version and found.version == version:
         return last
     registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
-    # The read began after this host had `known`. So unless the log's revision is higher, the two registries must be
-    # equal; otherwise `known` is forged.
+    # This host already had the registry `known` before the read began. So unless the registry that was read has a
+    # higher revision, the two must be equal; otherwise `known` is forged.
     await check.adopt(registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None)
     return SyncState(registry, found.files, found.hosts, found.version)
 

@@ -131,7 +131,8 @@ async def share_items(
 
 
 def apply_locally_and_defer(config: Config, changes: Mapping[str, bytes]) -> None:
-    """Change items on this host only, and record them to be shared later (see `deferred_changes`).
+    """Change shared settings or files on this host only, and record the changes to be sent to the other hosts later
+    (see `deferred_changes`).
 
     Blocks; call it in a thread. Raises the errors of `write_items`.
     """
@@ -156,7 +157,8 @@ def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
 
 
 def items_from_fork(config: Config, files: SharedFiles, items: Mapping[str, bytes]) -> list[str]:
-    """Return the items of which this host has applied a version that is not in `files`, as happens after a fork.
+    """Return the shared items (settings and files) of which this host has applied a version that is not in `files`.
+    That happens if the host ran in a fork, which is a diverged copy of the cluster.
 
     Blocks; call it in a thread. Raises OSError.
     """
@@ -170,7 +172,8 @@ def items_from_fork(config: Config, files: SharedFiles, items: Mapping[str, byte
 
 
 def forget_items(config: Config, names: Collection[str]) -> None:
-    """Forget which versions of these items were applied, so that `apply_shared_items` writes them again.
+    """Forget which versions of these shared items (settings and files) this host has applied, so that
+    `apply_shared_items` writes them again.
 
     Blocks; call it in a thread. Raises OSError.
     """
@@ -227,7 +230,8 @@ async def renew_certificate(config: Config) -> float:
 
 
 def hosts_not_up_to_date(synced: SyncState, versions: Mapping[str, int]) -> list[str]:
-    """Return the addresses of the hosts that have not yet reported applying these item versions."""
+    """Return the addresses of the hosts that have not yet reported applying these versions of shared settings and
+    files."""
     applied = {state.recipient: state.versions for state in synced.hosts}
     return sorted(
         {

@@ -103,10 +103,11 @@ class RepairProgressTracker:
             raise Refused("DisksChanged", "the cluster's disks have changed since the repair was planned")
 
     async def scan(self, scan: RepairScan, disks: DiskSet, cursor: bytes = b"") -> ScanTally:
-        """Run a scan, and return its tally.
+        """Run a repair scan of the chunks, and return the counts of what it found and did.
 
-        A scan with a number resumes at the cursors of its slices. With a `cursor`, this process resumes the scan alone.
-        Raises Refused (DisksChanged), and the errors of the metadata client.
+        A scan with a number is divided among the stewards, and resumes at the cursors of its slices (ranges of chunk
+        ids). With a `cursor`, this process resumes the scan alone. Raises Refused (DisksChanged), and the errors of the
+        metadata client.
         """
         step = self.now.step if scan.disks else scan.step
         self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
@@ -115,7 +116,8 @@ class RepairProgressTracker:
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._recorded_tally = (await self._read_slices(number))[0]
             await self.save(scan=replace(scan, number=number))
-            if self.now.scan is not None:  # the feature level supports shared scans
+            # The scan was stored, so the feature level lets the stewards divide it among themselves.
+            if self.now.scan is not None:
                 await self._nodes.space.read(since=trio.current_time())
                 self._on_shared()
                 return await self._await_slices(number, disks)
@@ -124,8 +126,8 @@ class RepairProgressTracker:
         return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
 
     async def scan_disks(self, scan: RepairScan, disks: DiskSet, last: RepairProgress) -> ScanTally:
-        """Run a replica scan of only some disks, and return its tally. The progress of the finished repair `last` is
-        left unchanged."""
+        """Run a replica scan of only some disks, and return the counts of what it found. The progress of the finished
+        repair `last` is left unchanged."""
         self.now, self._is_scanning_disks = last, True
         try:
             found = await self.scan(scan, disks)
@@ -145,7 +147,7 @@ class RepairProgressTracker:
         async def checkpoint() -> None:
             self._record_tally(part.tally)
             await self.check_disks_unchanged(disks)
-            # Only these scans can be resumed from the stored step and cursor.
+            # Only an unfiltered scan of all chunks can be resumed from the stored step and cursor.
             if scan.chunks == "all" and scan.spare_max is None:
                 self.change(cursor=part.cursor or b"")
             if part.tally.chunks:
@@ -173,14 +175,15 @@ class RepairProgressTracker:
             await self._save_if_due()
 
     async def _read_slices(self, number: int) -> tuple[ScanTally, bool]:
-        """Return the tally of a shared scan, and whether all its slices are finished."""
+        """Return the combined counts of a scan that is divided among the stewards, and whether all its slices (ranges
+        of chunk ids) are finished."""
         found = await self._meta.read_or_default(GetSliceScans(number), None)
         parts = () if found is None else found.slices
         return sum_tallies([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
 
     def _record_tally(self, tally: ScanTally) -> None:
-        """Update the progress from the tally of a running scan. `left` may be an estimate, so only a replica scan sets
-        it to 0."""
+        """Update the repair progress from the counts of a running scan. The number of remaining files (`left`) may be
+        an estimate, so only a replica scan sets it to 0."""
         self._add_created_files(
             tally.made - self._recorded_tally.made, tally.made_bytes - self._recorded_tally.made_bytes
         )

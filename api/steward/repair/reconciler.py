@@ -145,8 +145,8 @@ class Reconciler:
 
     def workers(self, epoch: int) -> list[Worker]:
         self._triggers = ReplicaScanTriggers()
-        # Discard the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
-        # would end the new lease.
+        # Discard the progress of a repair that was interrupted under an earlier lease. Storing it would use the old
+        # epoch, and the metadata's refusal would end the new lease.
         self._progress = self._new_progress(epoch)
         self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
         return [
@@ -158,9 +158,10 @@ class Reconciler:
         ]
 
     def share_worker(self, share: Share) -> Worker:
-        """Return the worker that scans the chunks in this steward's share of a shared scan."""
-        # Use epoch 0 for the rate limiter: the lease's workers use it too and outlast the share, so the share's epoch
-        # must not fence them.
+        """Return the worker that runs a cluster-wide repair scan on the chunks that are assigned to this steward
+        (`share`)."""
+        # Use epoch 0 for the rate limiter. The lease holder's workers use the same limiter and keep running when this
+        # steward's share of the work changes, so the limiter must not depend on the share's epoch.
         self._repair.pace = SharedBandwidthLimiter(self._meta, replace(share, epoch=0), "repair")
         scans = SharedScans(self._meta, self._nodes, self._replicas, share)
 
@@ -201,7 +202,7 @@ class Reconciler:
             is_known = (await self._read_space()).under_replicated is not None
             self._triggers.record_unrepaired(under_replicated, known_under_replicated=is_known)
             if under_replicated and not is_known:
-                # Revision 0 does not invalidate a running replica scan.
+                # The command uses revision 0, so that it does not invalidate a running replica scan.
                 with suppress_refused("LevelTooLow", "DisksChanged"):
                     await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
 
@@ -225,7 +226,7 @@ class Reconciler:
         )
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_under_replicated=not is_done)
-        # `trilith check` has found that the chunks are repaired.
+        # The metadata has stopped recording under-replicated chunks, because `trilith check` has found them repaired.
         is_repaired = tried.was_under_replicated and space.under_replicated is None
         tried.was_under_replicated = space.under_replicated is not None
         if is_done:
@@ -285,7 +286,8 @@ class Reconciler:
             _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
             if found.missing or self._unresponsive_during_scan(found, running):
                 self.check_soon()
-            # If a disk did not respond, the scan stopped early and the others are scanned again.
+            # If some disks did not respond, the scan stopped early. Only those disks count as done, so the others are
+            # scanned again.
             self._triggers.finish_disk_scan(found.unanswered or disk_ids)
 
     # ---- chunks that daemons report
@@ -498,7 +500,7 @@ class Reconciler:
         return True
 
     async def scan_replicas(self, epoch: int) -> ScanTally:
-        """Run a replica scan of all chunks as a routine pass does, without repairing anything. Raises Refused
+        """Run a replica scan of all chunks, like the periodic scan but without repairing anything. Raises Refused
         (DisksChanged)."""
         self._progress.epoch, space = epoch, await self._read_space()
         disks = self._replicas.current_disks(space)
@@ -521,7 +523,8 @@ class Reconciler:
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
         if found.under_replicated and _lists_all_under_replicated(found):
-            # Otherwise recheck first: the missing replicas may still be in flight.
+            # Report immediately if chunks are lost or were already known to be under-replicated. Otherwise recheck
+            # first, because the missing replicas may still be in flight.
             if found.lost or space.under_replicated is not None:
                 await self._report_under_replicated(found)
             await trio.sleep(SETTLE_S)
@@ -568,7 +571,8 @@ class Reconciler:
         return {(node.name, node.disk_id, node.connections) for node in working}
 
     async def _recheck_under_replicated(self, found: ScanTally, disks: DiskSet) -> ScanTally:
-        """Check the chunks that a replica scan found under-replicated once more, and return the corrected tally."""
+        """Check the chunks that a replica scan found under-replicated once more, and return the scan's corrected
+        counts."""
         names = [row_key for some in found.names.values() for row_key in some]
         found = replace(found, lost=0, by_spare={}, names={}, missing=0, missing_bytes=0)
         for scheme, chunk_ids in batches_by_scheme(names):
@@ -582,7 +586,8 @@ class Reconciler:
     async def _report_under_replicated(self, found: ScanTally) -> None:
         async with self._reporting:
             under_replicated = found.under_replicated
-            # The scan may have read these chunks' rows before they were reported.
+            # The scan may have read chunks before writers reported them as under-replicated, so also count the reported
+            # chunks that remain unrepaired.
             if not under_replicated and (under_replicated := self._triggers.unrepaired_count):
                 self._triggers.record_unrepaired(under_replicated, known_under_replicated=False)
             with suppress_refused("LevelTooLow"):
@@ -598,5 +603,6 @@ class Reconciler:
 
 
 def _lists_all_under_replicated(found: ScanTally) -> bool:
-    """Return whether a replica scan's tally lists the ids of all its under-replicated chunks."""
+    """Return whether the result of a replica scan lists the ids of all under-replicated chunks that the scan has
+    counted."""
     return found.under_replicated == sum(map(len, found.names.values()))

@@ -89,7 +89,7 @@ class ReplicaManager:
         """
         expected = {disk.disk_id for disk in disks.placeable if disk.down_since_ms is None}
         with trio.move_on_after(3 * self._timings.reconnect_s):
-            # There is no event to wait on.
+            # Poll, because no event signals that a daemon has started to respond.
             while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110
                 await trio.sleep(self._timings.reconnect_s / 10)
 

@@ -13,8 +13,8 @@ _COUNTER_FIELDS = [name for name, default in asdict(ScanTally()).items() if defa
 
 
 def add_plan_to_tally(tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
-    """Add the work that a chunk's plan requires to the tally. `names_max` limits the size of each group in
-    `ScanTally.names`."""
+    """Add the work that a chunk's repair plan requires to the counters of a scan. `names_max` limits the number of
+    chunk ids that `ScanTally.names` lists for each level of remaining redundancy."""
     files = size = 0
     if plan.missing and one.confirmed_redundancy().state != "lost":
         files, size = plan.missing, plan.missing_bytes(one.chunk)
@@ -33,7 +33,7 @@ def add_plan_to_tally(tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, abse
 
 
 def sum_tallies(tallies: Sequence[ScanTally]) -> ScanTally:
-    """Return the sum of several tallies that cover different chunks."""
+    """Return the sum of the counters of several scans that cover different chunks."""
     combined = ScanTally(**{name: sum(getattr(one, name) for one in tallies) for name in _COUNTER_FIELDS})
     combined.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))
     combined.draining = dict(sum((Counter(one.draining) for one in tallies), Counter[bytes]()))

@@ -66,8 +66,8 @@ class ReplicaScanTriggers:
         self._daemons, self._writable = daemons, able
 
     def _record_daemon_change(self, status: NodeStatus) -> None:
-        """Record that a daemon is new, has returned or has lost reports. Lost reports require a full scan, because they
-        may have listed chunks on any disk."""
+        """Record that a chunk daemon is new, has returned, or has lost writers' reports of under-replicated chunks.
+        Lost reports require a full scan, because they may have listed chunks on any disk."""
         boot, dropped = self._seen.get(status.disk_id, (None, 0))
         self._seen[status.disk_id] = status.boot, status.short_dropped
         has_lost = status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0)
@@ -131,7 +131,8 @@ class ReplicaScanTriggers:
         self._covered_by_scan = self._at_begin
 
     def is_covered_by_scan(self, status: NodeStatus) -> bool:
-        """Return whether a complete replica scan has run since this daemon last lost a report."""
+        """Return whether a complete replica scan has run since this daemon last lost a writer's report of
+        under-replicated chunks."""
         return (status.disk_id, status.boot, status.short_dropped) in self._covered_by_scan
 
     def is_due(self, now: float, *, known_under_replicated: bool) -> bool:

@@ -102,7 +102,8 @@ class Scanner:
         self._batch_ended = trio.Event()
 
     async def run(self, parts: Sequence[SliceScan]) -> None:
-        """Scan each slice in `parts` from its cursor to its end, updating its cursor and tally.
+        """Scan each slice (range of chunk ids) in `parts` from its cursor to its end, updating its cursor and its
+        counters.
 
         Raises the errors of the metadata client and of `checkpoint`.
         """
@@ -270,7 +271,8 @@ class Scanner:
             page = await self._meta.read(query)
             if page.cursor is not None:
                 took_s = min(trio.current_time() - began, READ_S_MAX)
-                # Pause less, because three members share the pages of such a search.
+                # Pause less in a search for chunks that lack files, because its pages are read from all members and not
+                # only from the leader.
                 rests = 1 if query.lacking else SLEEP_PER_STEP
                 self._read_at = trio.current_time() + rests * took_s / self._share.fraction
         record_progress()
@@ -278,5 +280,5 @@ class Scanner:
 
 
 def _limit_for_slice(limit: int, part: SliceScan) -> int:
-    """Return one slice's portion of a limit that applies to all chunks."""
+    """Return the portion of a limit on all chunks that falls to one slice (range of chunk ids)."""
     return limit if part.number is None else limit // SLICES

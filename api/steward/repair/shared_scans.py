@@ -1,8 +1,8 @@
-"""The worker with which each steward runs the current scan on its own slices.
+"""The worker with which each steward runs the current repair scan on its own slices (ranges of chunk ids).
 
 The holder of the lease stores the scan in the repair progress, and waits until all slices are finished
-(`api.steward.repair.progress`). Each slice has a row with its cursor and its tally, from which the next steward to own
-the slice continues.
+(`api.steward.repair.progress`). Each slice has a row with its cursor and its counters, from which the next steward to
+own the slice continues.
 """
 
 from itertools import batched
@@ -23,7 +23,7 @@ from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import Share
 
 SAVE_INTERVAL_S = 5.0
-"""How often a steward stores the progress of its slices."""
+"""How often a steward stores the progress of a repair scan in the ranges of chunk ids that are assigned to it."""
 
 _SLICES_PER_COMMAND = 16
 """Maximum number of slices saved in one command. This keeps the command below 1 MiB even with the longest lists of
@@ -31,7 +31,7 @@ under-replicated chunks."""
 
 
 class SharedScans:
-    """Runs the cluster's current repair scan on the slices in one steward's share."""
+    """Runs the cluster's current repair scan on the ranges of chunk ids that are assigned to one steward."""
 
     def __init__(self, meta: MetaCalls, nodes: Nodes, replicas: ReplicaManager, share: Share) -> None:
         self._meta = meta
@@ -44,7 +44,8 @@ class SharedScans:
         self._saving = trio.Lock()
 
     async def run_current_scan(self) -> None:
-        """Run the current scan on this steward's slices until it is finished or replaced by another scan.
+        """Run the current repair scan on this steward's ranges of chunk ids until it is finished or replaced by another
+        scan.
 
         Raises the errors of the metadata client.
         """

@@ -72,8 +72,8 @@ def plan_stripe(
 def _fill_home_disks(
     stripe: ListedChunk, counting: _StripeLayout, home: Sequence[bytes], able: Set[bytes]
 ) -> _StripeLayout:
-    """Return the layout after assigning fragments to the stripe's free home disks. Fragments that no disk has are
-    assigned first.
+    """Return the disks of each fragment after assigning fragments to the free disks among those on which the stripe
+    belongs (`home`). Fragments that no disk has are assigned first.
 
     A disk that has lost a fragment gets the same fragment again, which replaces the corrupt file in its quarantine.
     """

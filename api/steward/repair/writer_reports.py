@@ -56,8 +56,8 @@ async def restore_under_replicated(
 
 
 async def confirm_replica_scan(nodes: Nodes, timings: Timings, triggers: ReplicaScanTriggers) -> None:
-    """Notify each daemon that has lost reports once a replica scan has covered the loss. Until then, the status is
-    degraded."""
+    """Notify each daemon that has lost reports of under-replicated chunks once a replica scan has made up for the loss.
+    Until then, the cluster's status is degraded."""
     for node in nodes.responding():
         if (status := nodes.last_status(node)) and status.awaits_count and triggers.is_covered_by_scan(status):
             with suppress(TrilithError):  # the next call tries again

@@ -1,4 +1,4 @@
-"""Runs all feature trials on a target, for `trilith target test` and for new replication rules."""
+"""Tests which S3 features a replication target supports, for `trilith target test` and for new replication rules."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -21,10 +21,12 @@ from metaraft.protocol.replication import ReplicationRoute
 from metaraft.protocol.targets import Target
 
 ALL_TRIALS_TIMEOUT_S = 60.0
-"""The time limit for all trials of a target. It is shorter than the command's timeout for the response."""
+"""The time limit for all feature tests of a replication target. It is shorter than the time for which
+`trilith target test` waits for the response."""
 
 NEW_RULE_TRIALS_TIMEOUT_S = 10.0
-"""The time limit for the trials when a replication rule is added, since the request waits for them."""
+"""The time limit for testing a target's features when a replication rule is added. It is short because the request
+waits for the tests."""
 
 _LOSS_BY_FEATURE = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lock": "lock"}
 
@@ -35,7 +37,7 @@ async def examine_target(
     route: ReplicationRoute | None = None,
     limit_s: float = ALL_TRIALS_TIMEOUT_S,
 ) -> StoreProbeResult:
-    """Test which features a target supports for the object keys of a route.
+    """Test which features a replication target supports, using object keys that the replication rule `route` covers.
 
     Raises Refused or Unavailable if the target cannot be written to.
     """
@@ -91,8 +93,8 @@ async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Rep
 
 
 async def _run_all_trials(remote: RemoteTarget, key: str, kms_key: str, found: dict[str, Ability]) -> None:
-    """Run all trials concurrently. Each result goes into `found` immediately, so that a cancellation keeps the finished
-    ones."""
+    """Run all feature tests on a target concurrently. Each result goes into `found` immediately, so that a cancellation
+    keeps the results of the finished tests."""
     trials: dict[str, Callable[[RemoteTarget, str], Awaitable[str | None]]] = {
         "parts": feature_trials.why_multipart_unsupported,
         "tags": feature_trials.why_tags_unsupported,

@@ -37,7 +37,8 @@ UNSUPPORTED_CACHE_S = 30.0
 
 TRIAL_NAME = "trilith-test"
 TRIAL_BODY = b"t"
-"""The suffix of the object key (above) and the content that each trial uses."""
+"""The content of the one-byte uploads that test a target's features. `TRIAL_NAME` is the suffix of their object
+keys."""
 
 UNUSUAL_KEY_PATTERNS = {
     "a leading slash": (re.compile(r"^/"), "/{}"),
@@ -48,7 +49,7 @@ UNUSUAL_KEY_PATTERNS = {
 """The patterns in object keys that stores on file systems may alter, each with a regex to detect it and an example."""
 
 _SHIELD_S = 10.0
-"""How long the start or the abort of a trial upload is shielded from cancellation."""
+"""How long starting or aborting a test upload at the target is shielded from cancellation."""
 
 _PLAIN_KEY_PREFIX = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
 _KEY_ALTERED_REASON = "the store saves such a key under a different name"
@@ -57,7 +58,8 @@ _BAD_DIGEST = ("BadDigest", "InvalidDigest")
 
 
 class TrialUpload(NamedTuple):
-    """A multipart upload started by a trial, with the object key and the headers that the target returned."""
+    """A multipart upload that was started to test a feature of the target, with the object key and the headers that the
+    target returned."""
 
     path: str
     upload_id: str
@@ -81,7 +83,8 @@ def loss_not_allowed_error(target: Target, loss: str, reason: str) -> Refused:
 
 
 def trial_key_for(key: str) -> str:
-    """Return an object key for trials that shares a prefix with `key` and contains no unusual characters."""
+    """Return an object key for testing a target's features. It shares a prefix with `key` and contains no unusual
+    characters."""
     plain = _PLAIN_KEY_PREFIX.match(key.removesuffix(TRIAL_NAME)[:200])
     return (plain[0] if plain else "") + TRIAL_NAME
 
@@ -89,8 +92,8 @@ def trial_key_for(key: str) -> str:
 async def run_cached_trial[*A](
     why_unsupported: Callable[[RemoteTarget, str, *A], Awaitable[str]], remote: RemoteTarget, key: str, *arguments: *A
 ) -> str:
-    """Run a trial with an object key similar to `key`, or return its cached result. All transfers to the target share
-    it."""
+    """Run the feature test `why_unsupported` on the target with an object key similar to `key`, or return its cached
+    result. All transfers to the target share the cache."""
     trial = remote.trials[why_unsupported, arguments]
     async with trial.lock:
         if trio.current_time() >= trial.until:
@@ -119,7 +122,8 @@ async def target_preserves[*A](
     except Refused as error:
         if http_status_of(error) != "403" or loss == "encryption":
             raise
-        return True  # a policy may deny only the trial; the replica is compared after the write
+        # A policy may deny only the test request, so send the property; the replica is compared after the write.
+        return True
     if lack and not is_allowed:
         raise loss_not_allowed_error(remote.target, loss, lack)
     return not lack
@@ -158,7 +162,8 @@ async def why_encryption_unsupported(remote: RemoteTarget, key: str, mode: Encry
 
     A store that encrypts confirms this in its response to the start of an upload or to a part.
     """
-    if remote.is_trilith and not kms_key:  # always supported; a trial would create the key `default`
+    # A Trilith always supports this, and a test upload would create its named key `default`.
+    if remote.is_trilith and not kms_key:
         return ""
     headers = {SSE: ALGORITHMS[mode]} | ({KEY_ID: kms_key} if kms_key else {})
     lack = ""
@@ -297,7 +302,7 @@ async def trial_upload(remote: RemoteTarget, key: str, headers: dict[str, str]) 
 
 
 async def _put_trial_part(remote: RemoteTarget, upload: TrialUpload, md5: dict[str, str] | None = None) -> Message:
-    """Upload a single byte as part 1 of a trial upload, and return the response headers."""
+    """Upload a single byte as part 1 of a test upload, and return the response headers."""
     headers = md5 or md5_header(hashlib.md5(TRIAL_BODY, usedforsecurity=False).digest())
     query = {"partNumber": "1", "uploadId": upload.upload_id}
     return await remote.run(lambda client: _put_trial_body(client, upload.path, query, headers))

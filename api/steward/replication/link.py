@@ -1,9 +1,10 @@
-"""Sends one steward's share of a link's backlog: different keys in parallel, and the versions of each key in order.
+"""Sends one steward's part of a link's backlog: different keys in parallel, and the versions of each key in order.
 
 A link connects one bucket to one target. After an error, the target is probed. If the target is unusable, all keys
 wait, and no version counts as failed. Otherwise only the affected key is held back, and is retried with backoff.
 
-While existing versions are being copied, the keys that clients change have separate "express" passes and connections.
+While existing versions are being copied, the keys that clients change have priority: a second loop over the backlog
+(`express`) sends them over separate connections.
 
 A version is always sent with rules and target settings that were read after the version entered the backlog.
 """
@@ -62,7 +63,8 @@ _RELOAD_VERSION_AFTER_S = 5.0
 """The longest wait for a connection after which a version is sent without checking that it still exists."""
 
 _RECHECK_TIMEOUT_S = 2.0
-"""How long a stopping steward tries to record that a key needs a recheck because its request may arrive late."""
+"""How long a stopping steward tries to queue a key for replication again, because its interrupted request for that key
+may reach the target late."""
 
 _CONCURRENT_CHANGE_CODES = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
 """Error codes that are not logged, because they only mean that something was deleted or changed during a step, or that
@@ -85,7 +87,8 @@ class LinkSender:
         self._is_usable = False
         self._routes: tuple[ReplicationRoute, ...] = ()
         self._level = 0
-        self._checked_turn = 0  # highest backlog `turn` seen before the routes and the target were last read
+        # Backlog entries whose `turn` is at most this were queued before the rules and the target were last read.
+        self._checked_turn = 0
         self._busy: dict[str, trio.CancelScope] = {}
         self._queued: set[str] = set()  # keys that wait for a connection behind the copy of existing versions
         self._delivery_batches = CommitBatcher[RecordDelivery](
@@ -129,7 +132,8 @@ class LinkSender:
     async def _maybe_check_target(self, link: Link) -> None:
         """Check the target if a check is due or the operator has requested one.
 
-        A requested check is marked as answered only when none of the stored failures can be outdated.
+        A requested check is recorded as completed only once the stored failures are current: each failed version has
+        been retried, or one has failed again.
         """
         pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
         if not self._is_usable:
@@ -137,7 +141,8 @@ class LinkSender:
         if link.asked > self._handled_check_request or trio.current_time() >= self._checked_at + pause_s:
             await self._check_target(link)
         if link.asked > self._handled_check_request:
-            # A key that may not be uploaded again yet still counts as failing.
+            # A failed key that cannot be retried yet, because of the limit on repeated uploads, counts as still
+            # failing.
             self._handled_check_request, self._has_failed_since = (
                 link.asked,
                 not self._retries.retry_early(trio.current_time()),
@@ -196,9 +201,10 @@ class LinkSender:
     # ---- sending the backlog
 
     async def _scan_backlog(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
-        """Go through the backlog once, and start a task for each due key that has none.
+        """Go through the backlog once, and start a task for each key that is due and has no task yet. With `express`,
+        list only the high-priority keys that clients have changed during the initial copy.
 
-        The pass does not wait for these tasks, so a large object does not delay other objects.
+        This function does not wait for the tasks, so a large object does not delay other objects.
         """
         if not link.waiting:
             self._retries.clear()
@@ -230,7 +236,8 @@ class LinkSender:
         return is_free and self._retries.is_due(waiting, trio.current_time(), with_others=with_others)
 
     async def _reload_settings(self, remote: RemoteTarget, turn: int) -> None:
-        """Reload the link's routes and confirm that the target is unchanged, for all backlog entries up to `turn`.
+        """Reload the bucket's replication rules, and confirm that the target's settings are unchanged. The result is
+        valid for all backlog entries whose `turn` is at most `turn`.
 
         Raises Refused (LinkChanged) if `remote` is outdated. The steward then replaces this sender at its next poll.
         """
@@ -249,8 +256,8 @@ class LinkSender:
     ) -> None:
         """Acquire a concurrency permit, and start the task that sends a key.
 
-        This avoids a checkpoint if a permit is free. Otherwise keys would finish as fast as they start, and never fill
-        a commit batch.
+        If a permit is free, this does not yield to other trio tasks. Otherwise keys would finish as fast as they start,
+        and their results would never fill a commit batch.
         """
         semaphore = remote.express_slots if express else remote.window
         try:
@@ -263,7 +270,8 @@ class LinkSender:
         self, remote: RemoteTarget, waiting: BacklogEntry, express: bool, semaphore: trio.Semaphore
     ) -> None:
         try:
-            if self._is_due(waiting, with_others=True):  # the other pass may have started this key in the meantime
+            # Two loops scan the backlog (normal and high-priority), and the other may have started this key meanwhile.
+            if self._is_due(waiting, with_others=True):
                 with trio.CancelScope() as self._busy[waiting.key]:
                     await self._send_versions(remote, waiting, express)
                     del self._busy[waiting.key]
@@ -322,8 +330,8 @@ class LinkSender:
 
     @asynccontextmanager
     async def _connection_permit(self, remote: RemoteTarget, key: str) -> AsyncIterator[None]:
-        """Hold one of the target's connection permits for a key. While the key waits for it, the express pass may take
-        the key over."""
+        """Hold one of the target's connection permits for a key. While the key waits for the permit, the loop that
+        sends high-priority keys may take the key over."""
         self._queued.add(key)
         async with remote.slots:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -358,8 +366,8 @@ class LinkSender:
     async def _record_missing(self, waiting: BacklogEntry) -> None:
         """Record that a version's replica is missing at the target, so that the version is sent again.
 
-        Below level 4, the version is sent with its first origin, so the target accepts it only if no later version has
-        arrived.
+        Below feature level 4, the version is sent with the `VersionOrigin` of its first attempt, so the target accepts
+        it only if no later version has arrived.
         """
         sends_again = self._level >= LINK_VERIFICATION_LEVEL
         delivery = Delivery(self._link.link_id, "superseded" if sends_again else "pending")

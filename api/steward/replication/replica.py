@@ -88,7 +88,7 @@ class Replica:
         version, bucket = self.found.version, s3_path(self._remote.target.bucket)
         query = {"versions": "", "prefix": self.key, "encoding-type": "url"}
         for _ in range(_PAGES_MAX):
-            page = await self._remote.run(methodcaller("document", bucket, query))
+            page = await self._remote.run(methodcaller("get_xml", bucket, query))
             decode = unquote_plus if page.value("EncodingType") == "url" else str
             own = [one for one in page.all("Version") if (key := one.find("Key")) and decode(key.text) == self.key]
             for one in sorted(own, key=lambda one: one.value("ETag") != f'"{version.etag}"'):
@@ -115,9 +115,10 @@ class Replica:
         return target_headers if target_headers is not None and self.matches(target_headers) else None
 
     def has_origin(self, target_headers: Message) -> bool:
-        """Return whether an object at the target carries this version's origin.
+        """Return whether an object at the target carries this version's `VersionOrigin`, the header that identifies the
+        source version of a replica.
 
-        The origin's `source` field is ignored, because a restore by a release of level 3 changed it.
+        The field `source` of that value is ignored, because a restore by a release of feature level 3 changed it.
         """
         origin = self._parse_origin(target_headers)
         return origin is not None and replace(origin, source=self.origin.source) == self.origin
@@ -138,7 +139,8 @@ class Replica:
                 _revision_from_headers(target_headers) == self.origin.revision and version.encryption is not None
             )
             return has_size and (has_etag or has_own_etag) and _last_modified_ms(target_headers) <= self.origin.order_ms
-        # The header may not have fit.
+        # The replica may lack the header that identifies its source version, if that header would have exceeded the
+        # size limit of user metadata.
         lacks_origin = self._origin_header not in target_headers and not self._remote.is_trilith
         may_be_current = self.found.current and (has_etag or not origin_header_fits(version))
         if version_id == NULL_VERSION_ID:  # Garage returns a version id for a write, but not for a HEAD
@@ -156,11 +158,11 @@ class Replica:
         return origin is not None and is_comparable and origin.is_newer_than(self.origin)
 
     async def would_destroy_newer_object(self, current: Message) -> bool:
-        """Return whether a write would destroy an object that was written after the backup this cluster was restored
-        from.
+        """Return whether a write would destroy an object at the target that was written after the backup this cluster
+        was restored from.
 
-        An object without an origin is assumed to be such an object, unless it is older than the version or has the same
-        content.
+        An object without the header that identifies a source version is assumed to be such an object, unless it is
+        older than the version or has the same content.
         """
         if (origin := self._parse_origin(current)) is None:
             is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
@@ -212,7 +214,8 @@ class Replica:
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
     def _may_be_later(self, target_headers: Message) -> bool:
-        """Return whether an object without an origin may be newer than this version.
+        """Return whether an object at the target that lacks the header identifying its source version may be newer than
+        this version.
 
         If the dates are too close to tell, the revision of the original decides.
         """
@@ -227,9 +230,11 @@ class Replica:
         return maybe_parse_origin(target_headers.get(self._origin_header, ""))
 
     def _source_id(self, cluster_id: str) -> str:
-        """Return the `source` field of an origin, a hash of the cluster and the bucket.
+        """Return the value that identifies the source of a replica (`VersionOrigin.source`): a hash of the cluster and
+        the bucket.
 
-        For stores other than Trilith the hash includes the key, because a copy of an object there inherits the origin.
+        For stores other than Trilith the hash includes the object key, because a copy of an object there inherits the
+        metadata with this value.
         """
         bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
         return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)

@@ -51,7 +51,7 @@ class RetrySchedule:
         if waiting.key not in self._keys and len(self._keys) >= KEYS_MAX:
             self.others_at = now + _SHARED_PAUSE * longest_s
             return bool(waiting.error)
-        # Assumes that a previous steward already uploaded it.
+        # If the version is already marked as failed, assume that a previous steward has uploaded it repeatedly.
         earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0
         failures = self._keys[waiting.key] = self._failures_of(waiting) or _KeyFailures(
             waiting.revision, now, uploads=earlier

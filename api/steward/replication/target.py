@@ -116,8 +116,8 @@ class _Pipe:
 
 @dataclass(slots=True)
 class CachedTrial:
-    """The cached result of a feature trial (`api.steward.replication.feature_trials`), which expires at the time
-    `until`."""
+    """The cached result of testing whether a target supports a feature (`api.steward.replication.feature_trials`). It
+    expires at the time `until`."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
     lack: str = ""
@@ -130,8 +130,8 @@ class RemoteTarget:
     `is_trilith` and `why_no_originals` are set by `probe`.
 
     `unsupported_features` contains the optional S3 features that the target has refused. `confirmed_shapes` contains
-    the shapes of metadata that the target is known to preserve. `has_trial_leftovers` means that a trial could not
-    clean up after itself.
+    the combinations of content type and user metadata names that the target is known to preserve. `has_trial_leftovers`
+    means that a feature test could not clean up after itself.
 
     If the target throttles a request with Retry-After, all later requests wait for that time.
 
@@ -144,7 +144,8 @@ class RemoteTarget:
         self.target = target
         self.window = trio.Semaphore(KEYS_IN_PROGRESS_MAX)
         self.slots = trio.Semaphore(PARALLEL_KEYS_MAX)
-        # For new writes while existing versions are being copied.
+        # Separate connection permits for clients' new writes, so that they do not wait behind the copy of existing
+        # versions.
         self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
         self.is_trilith = False
         self.why_no_originals = why_originals_unsupported(None)

@@ -53,7 +53,8 @@ This applies only to stores other than Trilith.
 """
 
 _CONFIRMED_SHAPES_MAX = 1000
-"""The maximum number of metadata shapes that are remembered as preserved by a target."""
+"""The maximum number of combinations of content type and user metadata names that are remembered as preserved by a
+target."""
 
 
 class Transfer:
@@ -124,7 +125,8 @@ class Transfer:
             raise
         delivery = await self._confirm_write(written)
         if self._remote.enforces_if_none_match is None and self._is_likely_new:
-            self._remote.enforces_if_none_match = False  # prevents concurrent transfers from repeating the trial
+            # Keeps concurrent transfers from repeating the test of If-None-Match.
+            self._remote.enforces_if_none_match = False
             self._remote.enforces_if_none_match = await enforces_if_none_match(self._remote, self._key)
         return delivery
 
@@ -201,10 +203,10 @@ class Transfer:
         await self._record_progress(self.delivery)
 
     async def _confirm_write(self, version_id: str | None) -> Delivery:
-        """Confirm a write, and return the version's new state.
+        """Confirm a write, and return the version's new replication state.
 
         A store other than Trilith may have ignored part of the request. So the replica's headers are read back, unless
-        that store has preserved metadata of the same shape before.
+        that store has preserved the same content type and user metadata names before.
         """
         remote, kind = self._remote, simple_metadata_shape(self._key, self._version)
         if version_id is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed_shapes):

@@ -75,7 +75,8 @@ class Verifier:
     ) -> None:
         self._cluster, self._remote, self._link, self._probe = cluster, remote, link, probe
         self._routes: tuple[ReplicationRoute, ...] = ()
-        self._requested_routes: tuple[ReplicationRoute, ...] = ()  # what the rules request, regardless of who set them
+        # The rules as configured, ignoring whether their author had the permissions for them.
+        self._requested_routes: tuple[ReplicationRoute, ...] = ()
         self._limiter, self._pace = trio.Semaphore(PARALLEL_COMPARISONS_MAX), BandwidthLimiter()
 
     async def run(self) -> None:
@@ -172,8 +173,8 @@ class Verifier:
         return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
 
     async def _finding_if_unsent(self, replica: Replica) -> _Finding | None:
-        """Return the finding for a version that is excluded from replication or still in the backlog, otherwise
-        None."""
+        """Return the difference to report for a version that is excluded from replication or still in the backlog,
+        otherwise None."""
         version, link = replica.found.version, self._link
         route = matching_route(self._routes, link.target, replica.key, version.tags)
         if version.encryption_mode == "customer":

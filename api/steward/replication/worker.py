@@ -106,7 +106,8 @@ class _LinkManager:
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
-        # Apply a fixed timeout: slow syncs extend the deadline of a read, but not this steward's lease on its share.
+        # Apply a fixed timeout: slow disk syncs extend the deadline of a read, but not the time for which this steward
+        # owns its keys.
         with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
             links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
             targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}

@@ -128,7 +128,8 @@ class ReplicaWriter:
         ):
             with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_STORAGE_CLASS_HEADER: own_class}, guard)
-            if not remote.is_trilith:  # a Trilith may add the class later, and refuses before the upload
+            # Not remembered for a Trilith, which may get the class later and refuses before any data is sent.
+            if not remote.is_trilith:
                 remote.unsupported_features.add((_STORAGE_CLASS_HEADER, own_class))
         return await send(pieces, headers, guard)
 
@@ -221,7 +222,7 @@ class ReplicaWriter:
                 return response.get("x-amz-version-id", NULL_VERSION_ID)
 
     async def _detect_unsupported_headers(self, algorithm: ChecksumAlgorithm | None) -> None:
-        """Find out which optional headers the target refuses, using one-byte trials.
+        """Find out which optional headers the target refuses, using one-byte test requests.
 
         This avoids a second upload of the content if the refusal had another cause.
         """

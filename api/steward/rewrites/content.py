@@ -45,8 +45,8 @@ class RewriteContent(Protocol):
     """
 
     async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
-        """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
-        attempt. Raises Unavailable."""
+        """Return a data key for encrypting an object under the bucket's encryption settings. Also return whether it is
+        the key `drafted`, which an earlier attempt at the rewrite has stored. Raises Unavailable."""
 
     async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
         """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable), Corrupt and
@@ -78,17 +78,18 @@ class StoredContent:
         self._timings = timings
 
     async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
-        """Return an object key under the bucket's encryption, and whether it is the `drafted` key of an earlier
-        attempt.
+        """Return a data key for encrypting an object under the bucket's encryption settings. Also return whether it is
+        the key `drafted`, which an earlier attempt at the rewrite has stored.
 
-        The key leaves digests readable, because the version keeps its ETag.
+        The object's digests are left unencrypted, because the version keeps its ETag.
         """
         call, name = self._steward_call(), (bucket.name, key)
         choice, kept = resolve_encryption(None, bucket), None
         if choice is None:
             raise Refused("NotQueued", "encryption has been turned off for the bucket")
         if drafted is not None:
-            with suppress(Refused, Corrupt):  # the draft's named key was rotated or removed in the meantime
+            # The named key of the earlier attempt was rotated or removed in the meantime.
+            with suppress(Refused, Corrupt):
                 kept = await self._keys.unwrap_pending_key(drafted, name, call)
         try:
             return await self._keys.create_key(choice, name, call, kept or ObjectKey()), kept is not None
@@ -179,9 +180,10 @@ def _raw_chunk_part(chunk: ChunkRef, scheme: Scheme, size: int) -> Part:
 
 
 def _reseal_part(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
-    """Return the new part, resealed with the digests from the old part's seal, which may be stored nowhere else.
+    """Return the new part with a new `seal` (its encrypted key and digests). The digests come from the old part's seal,
+    because they may be stored nowhere else.
 
-    Raises Corrupt if the old part was sealed under another part number.
+    Raises Corrupt if the old part's seal was made for another part number.
     """
     before, after = (key.open_part(number, part.size, part.chunks, part.seal) for part in (old, new))
     return replace(new, seal=key.seal_part(number, new.size, new.chunks, before._replace(key=after.key)))

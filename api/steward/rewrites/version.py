@@ -53,7 +53,8 @@ class Rewriter:
         `RewriteContent` and `RewriteAdmission`.
         """
         found = await self.meta.read(GetQueuedVersion(bucket, listed.key, listed.revision))
-        # The goal must be current: the writer compresses by the bucket's settings.
+        # The queued target format must still match the bucket's settings, because the writer compresses by these
+        # settings.
         if storage_goal(found.bucket, found.version) != listed.queued.goal:
             raise Refused(
                 "NotQueued", "the bucket's settings have changed since the object version was queued for a rewrite"
@@ -105,8 +106,8 @@ class _RewriteAttempt:
     async def _refuse_vault_key_if_locked(self) -> None:
         """Refuse to encrypt a locked version with a key that is stored in Vault.
 
-        Raises Refused (ObjectLocked) before any data is moved. From feature level 4 on, the swap command also checks
-        this, by state time.
+        Raises Refused (ObjectLocked) before any data is moved. From feature level 4 on, the command `Rewrite` also
+        checks this, by the cluster's clock.
         """
         lock, default = self._version.lock, self._bucket.encryption
         if lock is None or default is None or default.protection_level < 2:
@@ -126,7 +127,8 @@ class _RewriteAttempt:
             numbers = numbers[len(parts) :]
 
     async def _is_draft_intact(self, draft: RewriteDraft, numbers: Sequence[int]) -> bool:
-        """Return whether the chunks of a draft's complete parts can still be read."""
+        """Return whether the chunks of the parts that an earlier attempt has finished rewriting (`draft`) can still be
+        read."""
 
         async def probe(_number: int, part: Part) -> None:
             for ref in part.chunks:
@@ -162,8 +164,8 @@ class _RewriteAttempt:
     async def _stage_references(
         self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None
     ) -> None:
-        """Add chunk references to the draft, starting at `command.start`. If their acknowledgements have expired, renew
-        them and retry once."""
+        """Add chunk references to the version's unfinished new content in the metadata, starting at `command.start`. If
+        the disks' acknowledgements have expired, renew them and retry once."""
         try:
             await self._stage_batches(command, references, pending)
         except Unavailable as error:

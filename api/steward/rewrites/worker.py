@@ -154,7 +154,8 @@ class _RewriteWorker:
             is_clear = bool(due) or not (queue_pass.cursor or queue_pass.has_found)
             if is_clear:
                 queue_pass.after_obstacle.failures = 0
-            # Clear the stored error here; otherwise only a successful rewrite would.
+            # Clear the stored error that blocked the bucket's rewrites; otherwise only a successful rewrite would clear
+            # it.
             if is_clear and progress.obstacles.reason_for_share(self._share) != "":
                 await self._meta.commit(RecordRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(queue_pass.cursor)

@@ -1,8 +1,8 @@
 """Commands that record backups in the metadata. They require feature level 4.
 
-The cluster has one record for each backup **destination**. A running full backup is a **hold** on garbage collection:
-no chunk that was referenced at any time since its start is marked as garbage. If the report of a run is accepted, its
-hold has been in force without interruption.
+The cluster has one record for each backup **destination**. A running full backup holds back garbage collection: no
+chunk that was referenced at any time since its start is marked as garbage. If a progress report of a run is accepted,
+garbage collection has been held back without interruption since the run started.
 """
 
 from typing import ClassVar

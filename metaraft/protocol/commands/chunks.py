@@ -48,7 +48,8 @@ class AddHolders(Command[Done], frozen=True, tag="add_holders"):
     chunks: tuple[StoredChunk, ...]
 
     level_min, heavy, grows = 1, False, True
-    changed_keys = ()  # only adds replica locations, and a read need not return all of them
+    # Affects no read: the command only adds replica locations, and a read need not return all of them.
+    changed_keys = ()
 
 
 class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
@@ -72,7 +73,7 @@ class DropSurplusReplicas(Command[Done], frozen=True, tag="drop_surplus"):
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
-    changed_keys = ()  # a read fetches the replica locations again if a replica is missing
+    changed_keys = ()  # affects no read: a read fetches the replica locations again if a replica is missing
 
 
 class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
@@ -106,7 +107,7 @@ class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
     epoch: int = 0
 
     level_min, heavy, grows = 4, True, False
-    changed_keys = ()  # no object references garbage chunks
+    changed_keys = ()  # affects no read: no object references garbage chunks
 
 
 class ReleaseChunkReferences(Command[ReferencesReleased], frozen=True, tag="dereference"):

@@ -69,8 +69,8 @@ class SkipChanges(Command[Done], frozen=True, tag="skip_changes"):
 class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
     """Store the delivery progress of a subscription.
 
-    The follower (the task that delivers the changes) handles the `FeedGap` of its generation before any change, and
-    then sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand, StaleSteward.
+    The task that delivers the changes first handles any period of missed changes (`FeedGap`) that is recorded for its
+    `generation`, and then sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand, StaleSteward.
     """
 
     subscription: SubscriptionId

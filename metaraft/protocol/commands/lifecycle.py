@@ -16,7 +16,7 @@ RULES_BYTES_MAX = 960 * KIB
 bytes for each of S3's 1,000 rules."""
 
 EXPIRIES_MAX = 250
-"""The maximum number of expiries in one command, which bounds the time to apply it."""
+"""The maximum number of lifecycle actions (`Expiry`) in one command, which bounds the time to apply the command."""
 
 SCAN_RANGES_LEVEL = 6
 """The feature level from which a lifecycle scan can be divided into key ranges for several stewards. Below this level,
@@ -54,8 +54,8 @@ def is_colder(storage_class: str, than: str) -> bool:
 
 
 def slice_of_scan_range(bucket_id: int, number: int, ranges: int) -> int:
-    """Return the slice that range `number` (out of `ranges`) of a bucket's lifecycle scan is assigned to. The steward
-    that owns this slice scans the range."""
+    """Return the slice (partition of the background work) that key range `number`, out of `ranges`, of a bucket's
+    lifecycle scan is assigned to. The steward that owns this slice scans the range."""
     return (bucket_id + number * SLICES // ranges) % SLICES
 
 

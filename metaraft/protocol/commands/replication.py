@@ -47,7 +47,7 @@ class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
 
 class RecordDelivery(Command[Done], frozen=True, tag="note_delivery"):
     """Record the outcome of an attempt to replicate a version in the backlog. `turn` is the value that the backlog
-    entry had when the attempt started.
+    entry's field `turn` had when the attempt started; it changes when the version is queued again.
 
     The version leaves the backlog, unless it is still pending, there is an `error`, or the entry's `turn` has changed
     meanwhile. If `is_missing` reports that the target lacks the replica, the version is sent again. Refused:
@@ -121,10 +121,11 @@ class RequestLinkCheck(Command[Done], frozen=True, tag="ask_links"):
 
 
 class RecordLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
-    """Record that a steward has completed the target check with the request number `asked`.
+    """Record that a steward has checked a replication target, as requested by the `RequestLinkCheck` with the number
+    `asked`.
 
-    The record applies to the steward's own slices, or to all slices if `still_fails` is set. If `has_lost` reports that
-    the target has lost a replica, a verification starts. Refused: StaleSteward.
+    The record applies to the steward's own part of the keys (its slices), or to all keys if `still_fails` is set. If
+    `has_lost` reports that the target has lost a replica, a verification starts. Refused: StaleSteward.
     """
 
     link: int

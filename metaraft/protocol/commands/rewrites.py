@@ -98,8 +98,8 @@ class Rewrite(Command[Done], frozen=True, tag="rewrite"):
 class RecordRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
     """Record why a version could not be rewritten.
 
-    With an empty `key`, the error applies to all versions in the steward's slices, and an empty `message` clears that
-    error.
+    With an empty `key`, the error applies to all versions that are assigned to the sending steward, and an empty
+    `message` clears that error.
     """
 
     bucket: str

@@ -68,8 +68,8 @@ class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
 
 
 class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
-    """Store the progress of a replica scan for some slices of the steward's share, which `epoch` identifies. Refused:
-    StaleSteward, BadCommand."""
+    """Store the progress of a replica scan for some slices (ranges of chunk ids) that are assigned to the steward.
+    `epoch` identifies that assignment. Refused: StaleSteward, BadCommand."""
 
     slices: tuple[SliceScan, ...]
     epoch: int = 0
@@ -107,8 +107,9 @@ class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
 
 
 class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
-    """Record an operator's confirmation that the leader's wall clock, which showed `wall_ms`, is correct. The counted
-    time is set to the wall clock (`metaraft.protocol.clock`). Refused: ClockChanged."""
+    """Record an operator's confirmation that the leader's wall clock, which showed `wall_ms`, is correct. The time that
+    the cluster has counted with monotonic clocks is set to the wall clock (`metaraft.protocol.clock`). Refused:
+    ClockChanged."""
 
     wall_ms: int
 

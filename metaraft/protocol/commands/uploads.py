@@ -57,7 +57,8 @@ class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     chunks: tuple[StoredChunk, ...] = ()
 
     level_min, heavy, grows = 1, False, True
-    changed_keys = ()  # only adds replica locations, and a read need not return all of them
+    # Affects no read: the command only adds replica locations, and a read need not return all of them.
+    changed_keys = ()
 
 
 class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):

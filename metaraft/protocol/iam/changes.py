@@ -48,7 +48,8 @@ type Subject = int
 type Subjects = tuple[Subject, ...]
 
 EVERY_SUBJECT: Subject = 0
-"""The wildcard subject. An authorization decision that lists it is invalidated by any change of access rules."""
+"""The wildcard that stands for all users, keys, buckets and other subjects of access rules. An authorization decision
+that lists it is invalidated by any change of access rules."""
 
 
 def access_key_subject(access_key: str) -> Subject:
@@ -103,7 +104,8 @@ class AccessChanges:
         self.subjects = subjects
 
     def are_unchanged_since(self, subjects: Iterable[Subject], since: int) -> bool:
-        """Return whether it is certain that none of the subjects has changed after the revision `since`."""
+        """Return whether it is certain that the access rules of these subjects (users, keys, buckets and so on) have
+        not changed after the revision `since`."""
         if since == self.revision:
             return True
         if not 0 < self.revision - since <= len(self.subjects):
@@ -112,7 +114,8 @@ class AccessChanges:
         return all(changed_at.get(subject, 0) <= since for subject in subjects)
 
     def subjects_changed_after(self, revision: int) -> Subjects:
-        """Return the subjects that have changed after `revision`, as far as they are known."""
+        """Return the hashes of the users, keys, buckets and other subjects whose access rules have changed after
+        `revision`, as far as they are known."""
         return self.subjects[revision - self.revision :] if revision < self.revision else ()
 
     def extended_to(self, revision: int, subjects: Subjects) -> "AccessChanges":

@@ -132,7 +132,7 @@ class GetEntity(Query[EntityFound], frozen=True, tag="get_entity"):
 
 
 class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
-    """List the IAM entities of one kind in an account, sorted by `name_order` and starting after the name `after`.
+    """List the IAM entities of one kind in an account, sorted by `name_sort_key` and starting after the name `after`.
 
     Only entities whose path starts with `path` are listed, and root users are omitted. A page may have fewer than
     `limit` (at most 1,000) entries without being the last page.

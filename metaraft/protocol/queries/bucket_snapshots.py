@@ -95,7 +95,7 @@ class DiffFound(msgspec.Struct, frozen=True, tag="diff_found"):
 
 class DiffBucket(Query[DiffFound], frozen=True, tag="diff_bucket"):
     """List the keys after `after` whose objects differ in content, metadata or tags between two states of a bucket, in
-    byte order. A point of None means the current state.
+    byte order. `old` and `new` are each a snapshot or a time, or None for the current state.
 
     Refused: NoSuchBucket, NoSuchSnapshot, OutsideHistory. Unavailable: TimeNotReached.
     """

@@ -173,13 +173,14 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
     @property
     def may_lag(self) -> bool:
         """Whether any member may answer this query, even if it lacks the changes of the last second. This is allowed
-        for the later pages of a search for `lacking` files, because that repair only creates files and is followed by a
-        replica scan."""
+        for the later pages of a search for chunks that are `lacking` replicas or fragments. The repair that follows
+        such a search only creates files, and is followed by a scan of all replicas."""
         return self.lacking > 0 and self.cursor != b""
 
 
 class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
-    """Read the progress of the repair scan with the number `scan`, for each slice that has reported progress."""
+    """Read the progress of the repair scan with the number `scan`, for each slice (range of chunk ids) that has
+    reported progress."""
 
     scan: int
 

@@ -28,8 +28,8 @@ class EdgesFound(msgspec.Struct, frozen=True, tag="edges_found"):
 
 
 class EvictionsFound(msgspec.Struct, frozen=True, tag="evictions_found"):
-    """The cache tags of all keys and buckets that have changed up to `revision`. `tags` is None if anything may have
-    changed."""
+    """The hashes (`cache_tag`) of all keys and buckets that have changed up to `revision`, whose cached responses edges
+    must evict. `tags` is None if anything may have changed."""
 
     revision: int
     tags: tuple[CacheTag, ...] | None
@@ -42,8 +42,8 @@ class ListEdges(Query[EdgesFound], frozen=True, tag="list_edges"):
 
 
 class ReadEvictions(Query[EvictionsFound], frozen=True, tag="read_evictions"):
-    """Read the cache tags that have changed after the revision `after`. This covers the buckets whose responses edges
-    may cache, or were allowed to cache at that revision."""
+    """Read the hashes (`cache_tag`) of the keys and buckets that have changed after the revision `after`. This covers
+    the buckets whose responses edges may cache, or were allowed to cache at that revision."""
 
     after: int
 

@@ -105,8 +105,9 @@ class ReadChanges(Query[ChangesFound], frozen=True, tag="read_changes"):
     """Read up to `limit` changes of the keys under `prefix`, starting after the cursor `after` or at the time
     `since_ms`. With neither, the result has only the current cursor.
 
-    A follower passes the name and the generation of its `subscription`. The query is refused with SubscriptionChanged
-    once that generation is outdated, so no later change is handled by the old rules or sent to the old address.
+    The task that delivers a subscription's changes passes the name and the generation of its `subscription`. The query
+    is refused with SubscriptionChanged once that generation is outdated, so no later change is handled by the old rules
+    or sent to the old address.
 
     Also refused: FeedOff; CursorExpired if the feed has already deleted some of the requested changes.
     """

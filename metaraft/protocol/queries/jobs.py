@@ -74,11 +74,12 @@ class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
 
 
 class ListJobPairs(Query[JobPairsFound], frozen=True, tag="list_pairs"):
-    """Compare the keys of a job's scope, starting after `after`, with their targets as of the point `base`, or in their
-    current state.
+    """Compare the source keys of a job, starting after `after`, with their targets. The targets are read as of the
+    snapshot or time `base`, or in their current state.
 
-    If `reserved` is given, the pairs get a quota forecast; pass the value from the last pair before `after`. `owner` is
-    the account that will own a clone. Refused: NoSuchBucket, also if the point is not retained.
+    If `reserved` is given, each pair of source and target gets a forecast of the quota usage; pass the value from the
+    last pair before `after`. `owner` is the account that will own a clone. Refused: NoSuchBucket, also if the snapshot
+    or time is not retained.
     """
 
     scope: JobScope

@@ -27,7 +27,7 @@ class DifferencesFound(msgspec.Struct, frozen=True, tag="differences_found"):
 
 class BacklogFound(msgspec.Struct, frozen=True, tag="backlog_found"):
     """One page of a replication backlog: the oldest waiting version of each key, sorted by key. If the page ended while
-    skipping keys of other stewards' slices, `skipped` is the last skipped key."""
+    skipping keys that are assigned to other stewards, `skipped` is the last skipped key."""
 
     waiting: tuple[BacklogEntry, ...]
     skipped: str = ""
@@ -47,8 +47,9 @@ class ListBacklog(Query[BacklogFound], frozen=True, tag="list_backlog"):
     """List up to `limit` keys in the backlog of a replication link, starting at the key `start`.
 
     Keys that the scan for existing versions has not reached are omitted, because their older versions may still enter
-    the backlog. With `express`, the query lists only the keys that clients have changed during the link's initial copy,
-    regardless of that scan. Only keys in the slices of the steward's share `epoch` are listed; 0 means all slices.
+    the backlog. With `express`, the query lists only the high-priority keys, regardless of that scan: those that
+    clients have changed during the link's initial copy. Only the keys that are assigned to the steward with this
+    `epoch` are listed; 0 means all keys.
     """
 
     link: int

@@ -55,8 +55,8 @@ class ListRewrites(Query[RewritesFound], frozen=True, tag="list_rewrites"):
 class ListQueuedRewrites(Query[QueuedRewritesFound], frozen=True, tag="list_queued"):
     """List one page of a bucket's versions that are queued for a rewrite.
 
-    Only versions in the slices of the steward's share `epoch` are listed (0: all slices). Versions whose target format
-    has changed are omitted. Refused: NoSuchBucket.
+    Only the versions that are assigned to the steward with this `epoch` are listed (0: all versions). Versions whose
+    target format has changed are omitted. Refused: NoSuchBucket.
     """
 
     bucket: str

@@ -1,4 +1,4 @@
-"""The query that lists which slices of the background work each steward owns."""
+"""The query that lists which slices (partitions of the background work) each steward owns."""
 
 import msgspec
 
@@ -7,10 +7,11 @@ from metaraft.protocol.slices import Share
 
 
 class StewardSharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
-    """The unexpired share (set of slices) of each steward, by steward name. `shares` is None below feature level 4."""
+    """The current part of the background work of each steward, by steward name. `shares` is None below feature level
+    4."""
 
     shares: dict[str, Share] | None
 
 
 class ListStewardShares(Query[StewardSharesFound], frozen=True, tag="list_shares"):
-    """List the slices of the background work that each steward owns."""
+    """List the slices (partitions of the background work) that each steward owns."""

@@ -15,8 +15,8 @@ class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
     """One page of the parts of `upload`, as of the upload's `generation`. `more` means that parts with higher numbers
     follow.
 
-    For each part with encrypted checksums, `chunks` maps the part number to its chunk references. The part's seal
-    authenticates these references.
+    For each part with encrypted checksums, `chunks` maps the part number to its chunk references. They are needed to
+    open the part's `seal` (its encrypted key and digests), which authenticates them.
     """
 
     bucket: Bucket

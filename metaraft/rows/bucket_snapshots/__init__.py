@@ -5,10 +5,8 @@ A version **ends** when it is overwritten or deleted. Each key starts with the k
 | kind | rest of the key | value |
 |---|---|---|
 | PAST | as VERSION | the `Version`, with the revision at which it `ended` |
-| `PREVIOUS` | as VERSION, then a revision | `PreviousAttributes`: the version's tags, ACL and lock before that revision
-|
-| `PREVIOUS` | the same, for the version 0 | `HeadRevisions`: the current and the null version of the key before that
-revision |
+| `PREVIOUS` | as VERSION, then a revision | `PreviousAttributes`: the tags, ACL and lock before that revision |
+| `PREVIOUS` | the same, for the version 0 | `HeadRevisions`: the current and null version before that revision |
 | ENDED | revision | the key of the PAST row or `PREVIOUS` row that this revision wrote |
 | ENDED | revision, `0x00` | the key of the `PREVIOUS` row with `HeadRevisions` that this revision wrote |
 | SNAPSHOT | revision | `Snapshot` |

@@ -18,7 +18,7 @@ from metaraft.rows.schema import STATE_KEY, Kind, Reader, Space, State, bucket_k
 
 _TIME_BYTES = 8
 _EPOCH = datetime.fromtimestamp(0, UTC)
-_DATE_MS_MAX = 253_402_300_799_999  # the end of the year 9999
+_DATE_MS_MAX = 253_402_300_799_999  # the end of the year 9999, the latest time that `datetime` supports
 
 
 class HistoryEra(msgspec.Struct, frozen=True, array_like=True):
@@ -73,7 +73,8 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     pins: tuple[Point, ...] = ()
 
     def is_clock_set_back(self, date_ms: int) -> bool:
-        """Return whether the clock has been set back so far that the history must start a new era."""
+        """Return whether the clock has been set back so far that the history must start a new period (`HistoryEra`) in
+        which times are in order again."""
         return bool(self.eras) and self.latest_ms > date_ms + TOLERANCE_MS
 
 

@@ -81,8 +81,8 @@ def previous_attributes_key(version_row: bytes, changed: int) -> bytes:
 
 
 def first_attribute_change_after(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
-    """Return the `PREVIOUS` row that the first change of a version's attributes after `revision` has written, or
-    None."""
+    """Return the row with the tags, ACL and lock that a version had before they first changed after `revision`, or None
+    if they have not changed."""
     return rows.first(
         previous_attributes_key(version_row, revision + 1), prefix_range_end(_ATTRIBUTES_PREFIX + version_row[1:])
     )
@@ -101,8 +101,8 @@ def version_as_of(rows: Reader, version_row: bytes, version: Version, revision: 
 
 
 def heads_row_key(versions: bytes) -> bytes:
-    """Return the row key of an object's version 0, under which the object's `HeadRevisions` are preserved. No real
-    version has the revision 0."""
+    """Return the row key of an object's pseudo-version 0, which preserves which of the object's versions were its
+    current and its null version (`HeadRevisions`). No real version has the revision 0."""
     return version_key(versions, 0)
 
 
@@ -114,7 +114,7 @@ def find_preserved_heads(rows: Reader, versions: bytes, revision: int) -> HeadRe
 
 
 def ended_index_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
-    """Return the key of the ENDED row that indexes the preserved row `row_key` by the revision that wrote it."""
+    """Return the key of the index (ENDED) row that finds the preserved row `row_key` by the revision that wrote it."""
     has_heads = row_key[0] == Kind.PREVIOUS and revision_from_row_key(row_key[:-REVISION_BYTES]) == 0
     return ended_index_prefix(bucket, revision) + (b"\x00" if has_heads else b"")
 

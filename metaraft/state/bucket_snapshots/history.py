@@ -21,8 +21,8 @@ from metaraft.rows.encoding import encode_row
 from metaraft.state.counters import Counters
 
 ERAS_MAX = 16
-"""The maximum number of eras in a bucket's history. A new era starts each time the clock is set back. Beyond this
-limit, the oldest part of the history is dropped."""
+"""The maximum number of eras in a bucket's history. An era is a period in which the clock was not set back, so a new
+era starts each time it is. Beyond this limit, the oldest part of the history is dropped."""
 
 
 def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
@@ -61,7 +61,7 @@ def record_change_time(counters: Counters, bucket: Bucket, revision: int) -> Non
 
 
 def expire_history(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
-    """Return the timeline without the expired part of the history.
+    """Return the bucket's `Timeline` (the state of its history) without the part of the history that has expired.
 
     The current command must already have incremented the revision.
     """
@@ -77,9 +77,10 @@ def expire_history(counters: Counters, bucket: Bucket, timeline: Timeline) -> Ti
 
 
 def _start_era_if_clock_set_back(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
-    """Return the timeline, with a new era starting after `revision` if the clock has been set back.
+    """Return the timeline, with a new era (a period in which the clock only moves forward) starting after `revision` if
+    the clock has been set back.
 
-    Times that occur twice then refer to the new era.
+    A time that occurs in two eras then refers to the new era.
     """
     if not timeline.is_clock_set_back(date_ms):
         return timeline
@@ -92,8 +93,9 @@ def _raise_history_floor(timeline: Timeline, floor: int) -> Timeline:
 
 
 def extend_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
-    """Return the timeline with its `sweep` extended, so that trimming examines the rows that ended in the revisions
-    (after, through]."""
+    """Return the timeline with the revisions (after, through] added to `sweep`, the range that the cleanup of preserved
+    rows still has to examine. The cleanup then checks the versions that were overwritten or deleted in these revisions.
+    """
     if after >= through:
         return timeline
     begun = timeline.sweep or (after, through)
@@ -101,7 +103,8 @@ def extend_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
 
 
 def put_timeline(counters: Counters, bucket: Bucket, timeline: Timeline) -> None:
-    """Write the timeline of a bucket. An empty timeline has no row."""
+    """Write a bucket's `Timeline`, which is the state of its history and snapshot schedules. An empty timeline has no
+    row."""
     if timeline != Timeline():
         counters.rows.put(timeline_key(bucket), encode_row(timeline))
     elif counters.rows.get(timeline_key(bucket)) is not None:

@@ -35,7 +35,8 @@ def preserve_version(counters: Counters, bucket: Bucket, version_row: bytes, ver
     span = (bucket.snapshot, oldest_snapshot_since(rows, bucket, version.revision)) if is_in_snapshot else None
     update_preserved_usage(counters, bucket, version, span, 1)
     conversions = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
-    # A running conversion may not have reached this version yet.
+    # A running conversion of the bucket to new storage settings may not have reached this version yet, so convert the
+    # preserved row separately.
     if rows.first(conversions, prefix_range_end(conversions)) is not None:
         start_version_conversion(counters, bucket, row_key, version.revision)
 

@@ -43,8 +43,8 @@ from metaraft.state.trash import add_trash
 from metaraft.state.versions import VersionRow, locate_object, release_version
 
 BATCH_ROWS = 250
-"""The number of preserved rows that one command examines, and of TICK rows that it deletes. As for lifecycle commands,
-the limit bounds the time to apply the command."""
+"""The number of preserved rows that one command examines, and of expired time index (TICK) rows that it deletes. As for
+lifecycle commands, the limit bounds the time to apply the command."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
@@ -60,9 +60,11 @@ def maintain_snapshots(counters: Counters, bucket: Bucket, _command: MaintainSna
 
 
 def _trim_batch(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
-    """Delete one batch of expired TICK rows, and one batch of preserved rows that no snapshot or history needs.
+    """Delete one batch of expired TICK rows (which map times to revisions), and one batch of preserved rows that no
+    snapshot or history needs.
 
-    Returns the updated timeline. Its `sweep` stays set while rows of either kind are left.
+    Returns the updated timeline. Its `sweep`, the range of revisions that is still to be examined, stays set while rows
+    of either kind are left.
     """
     if timeline.sweep is None:
         return timeline

@@ -109,8 +109,8 @@ def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Re
 def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
     """Move the cursor of a subscription forward, so that changes are skipped.
 
-    The delivery is not restarted unless there was a gap, so it does not repeat the changes that it has finished beyond
-    the new cursor.
+    The delivery task is restarted only if the subscription has a recorded gap of missed changes. Without a restart, the
+    task does not repeat the changes that it has already delivered beyond the new cursor.
     """
     found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
@@ -168,7 +168,8 @@ def bump_subscriptions_revision(counters: Counters, space: int) -> int:
 
 
 def with_new_generation(subscription: Subscription, generation: int) -> Subscription:
-    """Return the subscription with a new generation, which makes its delivery restart at the cursor."""
+    """Return the subscription with a new generation number, which makes the task that delivers its changes restart from
+    the stored cursor."""
     return replace(subscription, generation=generation, progress=replace(subscription.progress, ahead=0, failing=0))
 
 
@@ -220,6 +221,6 @@ def _set_feed_enabled(counters: Counters, feed: Feed, *, on: bool) -> None:
     feed.floor, feed.floor_ms = counters.next_revision(bucket.space), counters.state.date_ms
     counters.put_bucket(replace(bucket, feed=on))
     counters.feeds.mark_changed(bucket.space, bucket.bucket_id, feed.floor)
-    # API processes cache a bucket together with its access rules, and must reload it now: they include the request's
-    # origin in a command only if the bucket's feed is on.
+    # API processes cache a bucket together with its access rules, and must reload the bucket now: they put the caller's
+    # name and address into a command only if the bucket's feed is on.
     counters.bump_access_revision()
