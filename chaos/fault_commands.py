@@ -33,7 +33,7 @@ DEFAULT_FAULTS = 20
 
 type FaultInjector = Callable[..., Awaitable[RunResult]]
 """A function that injects faults and returns the result of the run. Its arguments are the cluster's folder, the target,
-and the keywords `seed`, `clients`, `print_message` and the command's own options."""
+and the keywords `seed`, `clients`, `say` and the command's own options."""
 
 
 def _add_common_options[F: Callable[..., object]](command: F) -> F:

@@ -1,6 +1,6 @@
 """The profiles of `trilith login`. Each has the URLs of a cluster, a key, and optionally a CA certificate.
 
-`$XDG_CONFIG_HOME/trilith/profiles/` has `NAME.json` and `NAME.pem` for each profile. The file `default_name` has the
+`$XDG_CONFIG_HOME/trilith/profiles/` has `NAME.json` and `NAME.pem` for each profile. The file `default` has the
 name of the default profile.
 """
 

@@ -61,7 +61,7 @@ class LogIndex:
         return tuple(self._runs[bisect_left(self._runs, self.sequence, key=_SEQUENCE) :]) if self._can_summarize else ()
 
     def append_summary(self, runs: Sequence[EntryRun], next_index: int) -> None:
-        """Add a segment's entries from its `summarize_newest_segment`, without reading its records. They may replace
+        """Add a segment's entries from its summary, without reading its records. They may replace
         entries of earlier segments."""
         self.truncate_from(runs[0].first)
         self._runs += runs

@@ -28,7 +28,7 @@ async def test_a_restore_shows_its_plan_asks_and_prints_how_to_undo_it(monkeypat
         assert result == f"restore of photos/my a/ at good: done, {counts}"
         assert (await trilith(*restore)).stdout == "nothing to restore: 3 unchanged\n"
         mistyped = await trilith(*restore[:-1], "my b/", "--yes", code=3)
-        assert "no key of the bucket 'photos' begins with 'my b/', neither now nor" in mistyped.stderr
+        assert "no key of the bucket 'photos' begins with 'my b/', either now or" in mistyped.stderr
         await trilith(*restore[:-1], "my b/", "--plan", code=3)
         await trilith("bucket", "clone", "photos", "empty", "--prefix", "my b/", code=3)
         await trilith("stat", "empty", code=3)

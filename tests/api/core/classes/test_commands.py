@@ -82,6 +82,6 @@ async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
 
         await cluster.stop("chunk-4")
         facts = convert(await until(site.status, lambda found: not found["chunkds"][3]["up"]), StatusFacts)
-        assert "coded 2+1 could not be read" in _outage_reason(cluster.config, "chunk-5", facts)
+        assert "erasure coding 2+1 could not be read" in _outage_reason(cluster.config, "chunk-5", facts)
         assert _outage_reason(cluster.config, "chunk-1", facts) is None
         assert facts.bucket_copies == [3]

@@ -109,7 +109,10 @@ async def test_a_user_without_permissions_learns_that_only_root_sets_quotas():
     async with cluster_of_ann_and_bob() as cluster:
         for bucket in ("default", "missing"):
             answer = await cluster.call("PUT", f"/buckets/{bucket}/quota", b'{"bytes_max": 1}', key=BOB)
-            assert (answer.status, b"only the root key may change a quota" in answer.body) == (403, True)
+            assert (
+                answer.status,
+                b"only the root key and administrators with trilith:ManageQuotas may" in answer.body,
+            ) == (403, True)
 
 
 async def test_the_quota_of_an_owner_shows_its_unfinished_uploads():

@@ -101,6 +101,6 @@ def spread(monkeypatch: pytest.MonkeyPatch, moved: Mapping[int, int]) -> None:
         return f"10.0.0.{moved.get(number, number)}"
 
     for module in (layout, protection):
-        monkeypatch.setattr(module, "host_of", host_of)
+        monkeypatch.setattr(module, "routable_host_of", host_of)
     monkeypatch.setattr(members, "tcp_host", host_of)
     monkeypatch.setattr(disks, "_chunkd_host", lambda name, *_: host_of(name))

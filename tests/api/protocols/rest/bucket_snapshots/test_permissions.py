@@ -154,7 +154,7 @@ async def test_a_key_with_all_of_s3_cannot_change_how_the_past_is_stored(keeping
 
         await send(cluster, *keeping)
         error = refused(await send(cluster, *one, key=key), 403, "AccessDenied")
-        assert error["message"].endswith("so it needs trilith:ManageSnapshots")
+        assert error["message"].endswith("so it needs the permission trilith:ManageSnapshots")
         assert await statuses(two, coded, mine, existing, default) == [200, 403, 200, 403, 200]
         assert await new_key() == "AccessDenied"
         assert (await send(cluster, *existing)).status == 202
