@@ -44,7 +44,7 @@ import_with_substitutes(
 # ruff: noqa: E402 - these imports need Quart
 from api.process import open_ports, run_role
 from api.runtime.server.connection_limits import tls_context
-from api.runtime.server.kept_ports import restart_if_ports_kept
+from api.runtime.server.kept_ports import reexec_if_ports_kept_open
 from api.runtime.server.lifetime import tune_memory_management
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused, Unavailable
@@ -103,7 +103,7 @@ def main() -> RoleExit:
     tune_memory_management()
     try:
         if (code := trio.run(run_role, config, node, me, credentials, cluster_key, ports)) == RoleExit.AGAIN:
-            restart_if_ports_kept()
+            reexec_if_ports_kept_open()
     except Exception:
         log.exception("failed")
         return RoleExit.INTERNAL

@@ -41,11 +41,11 @@ from api.operator.access import access_blueprint
 from api.operator.app import ROUTE_PREFIXES, operator_app
 from api.operator.classes import classes_blueprint
 from api.operator.console.address import ConsoleAddress
-from api.operator.console.allowed_pages import AllowedPages
+from api.operator.console.allowed_pages import ConsolePagePermissions
 from api.operator.console.console import console_blueprint, is_console_path, operator_port_error_response
 from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
-from api.operator.console.links import Links
+from api.operator.console.links import PresignedLinks
 from api.operator.console.passwords import PasswordSignIn
 from api.operator.console.roles import RoleAssumer
 from api.operator.console.sessions import Sessions
@@ -78,7 +78,7 @@ from api.protocols.iam.ldap.users import LdapUsers
 from api.protocols.origin.addresses import public_listener
 from api.protocols.origin.calls import POLLED_PATHS, RegistryCallHandlers
 from api.protocols.origin.chunks import EdgeChunkServer
-from api.protocols.origin.gate import EdgeGate
+from api.protocols.origin.gate import EdgeRequestMiddleware
 from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.origin.tickets import Tickets
 from api.protocols.rest.cursors import Cursors
@@ -107,7 +107,7 @@ from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_limit import RequestLimit
 from api.runtime.server.request_log import request_ids
-from api.steward.replication.examination import check_route, examine_target
+from api.steward.replication.examination import check_target_for_rule, probe_target_features
 from cluster.config import Config
 from cluster.identity import Credentials, NodeIdentity
 from cluster.memory import memory_budget
@@ -153,7 +153,7 @@ class ObjectApp(DataPath):
     rates: RateLimiter
     router: Router
     edges: EdgeRegistry
-    edge_gate: EdgeGate
+    edge_gate: EdgeRequestMiddleware
     s3: S3Service
     access: BucketAccess
     key_updates: KeyReloader
@@ -173,7 +173,7 @@ class ObjectApp(DataPath):
 
 
 @dataclass(frozen=True)
-class Apps(ObjectApp):
+class ApiComponents(ObjectApp):
     """Both ports of one API process, and the services that must run for them."""
 
     operator: PortApp
@@ -183,7 +183,9 @@ class Apps(ObjectApp):
     traffic: TrafficSampler
 
 
-def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
+def build_api_process(
+    config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes
+) -> ApiComponents:
     """Build and connect all components of one API process, without starting them."""
     parts = _add_object_port(_build_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
     return _add_operator_port(parts, config, name, me)
@@ -192,7 +194,7 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
 def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> DataPath:
     limits, scheme, commit_s = config.limits, Replicated(config.copies), _metadata_deadline_s(config)
     meta = MetaClient(config, me, direct=DirectReader(config, me))
-    nodes = Nodes.of(config, me, meta)
+    nodes = Nodes.from_config(config, me, meta)
     nodes.polls.allows_skipping = True
     buffers = BufferPool(limits, wait_s=memory_budget.memory_wait_s(config.timings))
     writer = Writer(nodes, meta, buffers, config, meta.inline_bytes_max)
@@ -214,7 +216,7 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
         limits=limits,
         clock=trio.current_time,
         commit_s=commit_s,
-        check_route=partial(check_route, sealer),
+        check_route=partial(check_target_for_rule, sealer),
         day_s=config.timings.lifecycle_day_s,
         new_bucket_key=config.s3.new_bucket_encryption,
     )
@@ -256,7 +258,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
     process = ApiProcessState(node, lambda: port.in_flight, lambda: len(connections.open))
     key_problems = KeyHealthChecker(data.keys)
     status = StatusReader(config, meta, data.nodes, process, key_problems, keyring.root)
-    targets, named_keys = Targets(meta, sealer, examine_target), KeyAdministration(meta, data.keys, key_problems)
+    targets, named_keys = Targets(meta, sealer, probe_target_features), KeyAdministration(meta, data.keys, key_problems)
     admin = AdminDialect(
         AdminComponents(iam.services, data.authorizer, operations, status.read, config, targets, named_keys, data.ldap),
         data.buffers,
@@ -274,7 +276,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
             meta.prepare_read(request.request_id)
         return browsers.handle(request)
 
-    edge_gate = EdgeGate(
+    edge_gate = EdgeRequestMiddleware(
         _with_server_wide_options(route), edges, EdgeChunkServer(meta, data.reader, Tickets(sealer)), edge_calls
     )
 
@@ -291,7 +293,12 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
     proxies = TrustedProxies(config.s3.trusted_proxies, like_minio=config.s3.like_minio)
 
     def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
-        options |= {"audit": audit.record_request, "origin": proxies.origin, "counters": counters, "spans": spans}
+        options |= {
+            "audit": audit.record_request,
+            "origin": proxies.resolve_client,
+            "counters": counters,
+            "spans": spans,
+        }
         return ObjectPort(logins.with_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options)
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
@@ -330,7 +337,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
     )
 
 
-def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> Apps:
+def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> ApiComponents:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status, key_problems = parts.status, parts.key_problems
     events, traffic = History(status.poll, is_settled=status.can_skip_poll), TrafficSampler(parts.counters, nodes)
@@ -340,7 +347,7 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
     )
     router.admin.read_metrics = siblings.read_all
     metrics = Metrics(config, name, status, siblings)
-    links = Links(
+    links = PresignedLinks(
         config.s3.public_url, parts.process.ports, Regions(config.s3.region).region_of(None), config.cluster_id
     )
     blueprints = [
@@ -352,13 +359,13 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
         declarations_blueprint(meta, config, parts.sealer, keyring.root, keyring.root_key),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         maintenance_blueprint(config, meta, nodes, status.read),
-        logs_blueprint(status.survey),
+        logs_blueprint(status.collect_status_inputs),
         metrics_blueprint(metrics),
         openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         trace_blueprint(nodes, config),
-        targets_blueprint(Targets(meta, parts.sealer, examine_target), config.limits),
+        targets_blueprint(Targets(meta, parts.sealer, probe_target_features), config.limits),
         notifications_blueprint(BucketNotifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.authorizer, parts.sealer), meta, config.limits),
     ]
@@ -376,7 +383,7 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
         router.s3.handle,
         router.iam.handle,
         zips,
-        AllowedPages(authenticator, parts.authorizer),
+        ConsolePagePermissions(authenticator, parts.authorizer),
     )
     sessions = Sessions(
         meta,
@@ -399,7 +406,7 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
     port = parts.new_port(_with_server_wide_options(app.respond), operator_port_error_response, places=request_slots)
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
-    return Apps(
+    return ApiComponents(
         **vars(parts),
         operator=PortApp(port, parts.health("operator"), lambda _scope: False),
         operator_connections=connections,

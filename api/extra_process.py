@@ -15,7 +15,7 @@ from contextlib import closing, suppress
 import structlog
 import trio
 
-from api.app import Apps, compose
+from api.app import ApiComponents, build_api_process
 from api.operator.extras.counts import Counts
 from api.operator.extras.messages import (
     CONNECTIONS_PER_MESSAGE_MAX,
@@ -30,7 +30,7 @@ from api.operator.extras.messages import (
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import TIMEOUT_S
 from api.process import GRACEFUL_SHARE, start_services
-from api.runtime.server.certificates import Certificate
+from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.lifetime import begin_shutdown, tune_memory_management
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import AcceptedConnection, Listener
@@ -38,7 +38,7 @@ from api.runtime.workers.worker import run_workers
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
-from cluster.idle import allow_idling
+from cluster.idle import run_idle_tracker
 from cluster.local.key_files import EXTRA_MARK
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
@@ -47,7 +47,7 @@ from cluster.outside_proxy import set_proxy
 from cluster.process import release_memory
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.rpc.streams import Connection
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 
 _START_TIMEOUT_S = 30.0
 """The startup timeout. An extra process exits if it has not reached the metadata members within this time."""
@@ -121,10 +121,10 @@ class _ExtraProcess:
     def __init__(self, setup: ExtraProcessSetup, channel: socket.socket, link: Connection) -> None:
         config, node = setup.config, setup.node
         self._config, self._link = config, link
-        tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
+        tls = ReloadingCertificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
         self._channel = _PassedConnectionListener(channel, tls, self._stop)
         self._public_files = [str(config.path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
-        self._apps = apps = _compose_like_main_process(setup)
+        self._apps = apps = _build_components_like_main_process(setup)
         apps.router.admin.read_metrics = self._read_metrics
         self._stopping, self._metrics_request = trio.Event(), _MetricsRequest()
         self._is_terminated = False
@@ -145,7 +145,7 @@ class _ExtraProcess:
             # Wake the tasks that wait for tracing to start: `trilith trace` may already be running, and the first
             # status of the chunk daemons arrived before any daemon could relay trace records.
             nodes.traced.unpark_all()
-            services.start_soon(allow_idling, config)
+            services.start_soon(run_idle_tracker, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
             services.start_soon(apps.adapt_request_limit)
             services.start_soon(apps.operations.feeds.cancel_waits_on_stop, self._stopping)
@@ -155,7 +155,7 @@ class _ExtraProcess:
             port = apps.object, [self._channel], apps.connections, apps.ids
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
             await apps.writer.finish()
-            with move_on_after_running(1), suppress(TrilithError):
+            with move_on_after_unfrozen_time(1), suppress(TrilithError):
                 await self._read_metrics()  # sends the final counters to the main process
                 await apps.key_uses.report()
             services.cancel_scope.cancel()
@@ -181,7 +181,7 @@ class _ExtraProcess:
             # check.
             if self._channel.public_tls is None and os.path.exists(certificate):  # noqa: ASYNC240
                 with suppress(Refused):  # without the certificate, the main process serves the public port itself
-                    self._channel.public_tls = Certificate(certificate, key).context
+                    self._channel.public_tls = ReloadingCertificate(certificate, key).context
             self._metrics_request, metrics_request = _MetricsRequest(), self._metrics_request
             with suppress(trio.BrokenResourceError):
                 await send(self._link, self._next_report(wants_metrics=metrics_request.due.is_set()))
@@ -196,7 +196,7 @@ class _ExtraProcess:
     async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
         """Send a report to the main process immediately, and return the metrics of the entire node from its reply."""
         (metrics_request := self._metrics_request).due.set()
-        with move_on_after_running(TIMEOUT_S):
+        with move_on_after_unfrozen_time(TIMEOUT_S):
             await metrics_request.answered.wait()
         return {self._apps.process.name: metrics_request.metrics}
 
@@ -218,10 +218,10 @@ class _ExtraProcess:
         return report
 
 
-def _compose_like_main_process(setup: ExtraProcessSetup) -> Apps:
+def _build_components_like_main_process(setup: ExtraProcessSetup) -> ApiComponents:
     """Build the components of an extra process, so that clients and other nodes see it as the main API process."""
     config, name = setup.config, setup.node.name
-    apps = compose(config, name, load_identity(config, name), setup.credentials, setup.cluster_key)
+    apps = build_api_process(config, name, load_identity(config, name), setup.credentials, setup.cluster_key)
     apps.nodes.is_extra = True
     apps.process.ports["object"], apps.process.ports["operator"] = setup.ports
     apps.process.since -= setup.up_s

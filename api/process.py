@@ -13,7 +13,7 @@ from functools import partial
 
 import trio
 
-from api.app import Apps, compose
+from api.app import ApiComponents, build_api_process
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.data.relay import RelayTopic
@@ -22,11 +22,11 @@ from api.operator.extras.load import wait_until_busy
 from api.operator.status.hosts import joining_address
 from api.operator.trace.recorder import TraceRecorder
 from api.runtime.admission.rates import BURST_S
-from api.runtime.server.certificates import Certificate
+from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.kept_ports import (
     close_unused_inherited_sockets,
     keep_ports_open,
-    restart_if_ports_kept,
+    reexec_if_ports_kept_open,
     was_restarted,
 )
 from api.runtime.server.lifetime import await_shutdown_signal, begin_shutdown
@@ -42,7 +42,7 @@ from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
-from cluster.idle import allow_idling
+from cluster.idle import run_idle_tracker
 from cluster.local.first_layout import was_created_as_server
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
@@ -104,7 +104,7 @@ async def run_role(
             task_status.started()
             if was_restarted() and is_outdated(config):  # a restart was requested while this process was starting
                 keep_ports_open()
-                restart_if_ports_kept()
+                reexec_if_ports_kept_open()
             await anext(requests)
         _log.info("stopping", reason="a restart was requested")
         restarts = True
@@ -115,7 +115,7 @@ async def run_role(
         await nursery.start(await_restart)
         await nursery.start(await_termination)
         await catch_up_key_registry(config, me)
-        nursery.start_soon(allow_idling, config)
+        nursery.start_soon(run_idle_tracker, config)
         code = await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
     return RoleExit.DONE if is_terminated else RoleExit.AGAIN if restarts else code
@@ -131,11 +131,11 @@ async def run_api(
     stopping: trio.Event,
 ) -> RoleExit:
     """Serve on both ports until `stopping` is set or the settings change, then finish the open requests."""
-    apps = compose(config, node.name, me, credentials, cluster_key)
+    apps = build_api_process(config, node.name, me, credentials, cluster_key)
     code, workers, parent = RoleExit.DONE, apps.nodes.workers, os.getppid()
     workers.joining = joining_address(config)
     workers.phase, workers.started_s = "starting", time.time()
-    tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
+    tls = ReloadingCertificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
     extras: trio.abc.AsyncResource | None = None
 
     async def scale_with_load() -> None:
@@ -194,7 +194,7 @@ async def run_api(
     return code
 
 
-async def _wait_for_settings_restart(config: Config, apps: Apps) -> None:
+async def _wait_for_settings_restart(config: Config, apps: ApiComponents) -> None:
     """Wait until the settings have changed and it is this process's turn to restart."""
     await wait_until_outdated(config, apps.nodes.workers)
     await wait_for_restart_turn(config, apps.nodes)
@@ -204,7 +204,7 @@ async def _wait_for_settings_restart(config: Config, apps: Apps) -> None:
         keep_ports_open()
 
 
-async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Config) -> None:
+async def _start_periodic_work(services: trio.Nursery, apps: ApiComponents, config: Config) -> None:
     await services.start(apps.key_updates.run, apps.nodes.workers)
     log = partial(_log.warning, "certificate_not_renewed")
     renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
@@ -220,7 +220,7 @@ async def _start_periodic_work(services: trio.Nursery, apps: Apps, config: Confi
     services.start_soon(_close_unused_ports)
 
 
-async def _mark_serving_when_ready(apps: Apps) -> None:
+async def _mark_serving_when_ready(apps: ApiComponents) -> None:
     """Set the phase to `serving` once this process has reached the metadata and listens on all its ports.
 
     In a rolling restart, this allows the next API process to restart.
@@ -239,7 +239,7 @@ async def _close_unused_ports() -> None:
     close_unused_inherited_sockets()
 
 
-async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: NodeIdentity) -> None:
+async def start_services(nursery: trio.Nursery, apps: ApiComponents, config: Config, me: NodeIdentity) -> None:
     """Start the services that requests depend on.
 
     Does not start the listeners, the reloading of key files, or the periodic sampling of metrics.
@@ -259,7 +259,7 @@ async def start_services(nursery: trio.Nursery, apps: Apps, config: Config, me: 
     nursery.start_soon(run_workers, [worker], config.timings, apps.nodes.workers)
 
 
-async def _create_default_bucket(apps: Apps, config: Config) -> float:
+async def _create_default_bucket(apps: ApiComponents, config: Config) -> float:
     """Create the bucket `default` if it does not exist. Return infinity, so that the worker does not run again."""
     buckets, deadline = apps.operations.buckets, trio.current_time() + config.timings.metadata_deadline_s
     call = Call(Principal(apps.keyring.root, "root"), deadline, next(apps.ids))

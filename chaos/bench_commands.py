@@ -78,7 +78,9 @@ class _PositiveIntList(click.ParamType[tuple[int, ...]]):
         )
 
 
-def _dimension_option[F: Callable[..., None]](name: str, item: click.ParamType[int], default: str) -> Callable[[F], F]:
+def _scaling_values_option[F: Callable[..., None]](
+    name: str, item: click.ParamType[int], default: str
+) -> Callable[[F], F]:
     return click.option(
         f"--{name}",
         type=_PositiveIntList(item),
@@ -237,10 +239,10 @@ def _print_minio_table(
 @click.option(
     "--seconds", type=_POSITIVE_SECONDS, default=8.0, show_default=True, help="Duration of each workload, in seconds."
 )
-@_dimension_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
-@_dimension_option("daemons", click.INT, "3,6,12")
-@_dimension_option("apis", click.INT, "1,2,4")
-@_dimension_option("sizes", SizeType(), "1K,64K,1M,64M,1G,5G,50G")
+@_scaling_values_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
+@_scaling_values_option("daemons", click.INT, "3,6,12")
+@_scaling_values_option("apis", click.INT, "1,2,4")
+@_scaling_values_option("sizes", SizeType(), "1K,64K,1M,64M,1G,5G,50G")
 @click.option(
     "--object-mib",
     type=_POSITIVE_INT,

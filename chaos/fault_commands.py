@@ -268,7 +268,7 @@ async def disk_full(folder: Path, target: str, **options: Any) -> RunResult:
 def _parse_fault_kinds(_context: click.Context, _option: click.Parameter, text: str | None) -> list[str]:
     """Parse the option `--faults` into a list of fault kinds. The default is all kinds that this machine supports."""
     if text is None:
-        refused = {kind: reason for kind in combined.FAULT_KINDS if (reason := combined.unavailable_reason(kind))}
+        refused = {kind: reason for kind in combined.FAULT_KINDS if (reason := combined.fault_unavailable_reason(kind))}
         for kind, reason in refused.items():
             print_message(f"skipping faults of the kind {kind}: {reason}")
         return [kind for kind in combined.FAULT_KINDS if kind not in refused]
@@ -276,7 +276,7 @@ def _parse_fault_kinds(_context: click.Context, _option: click.Parameter, text: 
     for kind in kinds:
         if kind not in combined.FAULT_KINDS:
             raise click.BadParameter(f"{kind!r} is not one of {', '.join(combined.FAULT_KINDS)}")
-        if reason := combined.unavailable_reason(kind):
+        if reason := combined.fault_unavailable_reason(kind):
             raise click.BadParameter(f"faults of the kind {kind} cannot be injected on this machine: {reason}")
     return kinds
 

@@ -128,7 +128,7 @@ def sim(
             raise click.UsageError("--sum requires --tally")
         drawn = {"--seed": seed is not None, "--seeds": seeds is not None, "--minutes": minutes is not None}
         _reject_conflicting_options("--sum", drawn | {"--trace": trace, "--jobs": jobs > 1})
-        _print_tally(campaign.sum_tally_file(file), as_json=as_json)
+        _print_results(campaign.sum_results_file(file), as_json=as_json)
         return
     if trace:
         if seed is None:
@@ -145,8 +145,8 @@ def sim(
         tally = campaign.run(range(first, last + 1), until=until, seconds=seconds, echo=print_message)
     if file is not None:
         with file.open("ab") as tallies:
-            tallies.write(campaign.encode_tally(tally))
-    _print_tally_and_exit(tally, as_json=as_json)
+            tallies.write(campaign.encode_batch_results(tally))
+    _print_results_and_exit(tally, as_json=as_json)
 
 
 def _has_hash_randomization() -> bool:
@@ -157,13 +157,15 @@ def _has_hash_randomization() -> bool:
     return os.environ.get("PYTHONHASHSEED") != "0"
 
 
-def _print_tally_and_exit(tally: campaign.Tally, *, as_json: bool) -> None:
-    _print_tally(tally, as_json=as_json)
+def _print_results_and_exit(tally: campaign.SeedBatchResults, *, as_json: bool) -> None:
+    _print_results(tally, as_json=as_json)
     sys.exit(1 if tally.broken else 0)
 
 
-def _print_tally(tally: campaign.Tally, *, as_json: bool) -> None:
-    click.echo(campaign.encode_tally(tally).decode() if as_json else campaign.format_report(tally), nl=not as_json)
+def _print_results(tally: campaign.SeedBatchResults, *, as_json: bool) -> None:
+    click.echo(
+        campaign.encode_batch_results(tally).decode() if as_json else campaign.format_report(tally), nl=not as_json
+    )
 
 
 def _reject_conflicting_options(option: str, others: dict[str, bool]) -> None:
@@ -217,7 +219,7 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
             return simulate_chunks.simulate(seed, operations=operations, transcript=transcript, coded=seed % 2 == 1)
 
         tally = campaign.run(range(first, last + 1), simulate_one, echo=print_message)
-    _print_tally_and_exit(tally, as_json=as_json)
+    _print_results_and_exit(tally, as_json=as_json)
 
 
 def _make_simulation_command(
@@ -234,7 +236,7 @@ def _make_simulation_command(
             tally = campaign.run_in_parallel(first, last, 1, [], print_message, name)
         else:
             tally = campaign.run(range(first, last + 1), simulator, echo=print_message)
-        _print_tally_and_exit(tally, as_json=as_json)
+        _print_results_and_exit(tally, as_json=as_json)
 
     return run
 
@@ -331,7 +333,7 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
     if not math.isfinite(options["seconds"]):
         raise click.UsageError("--seconds must be a finite number")
     try:
-        simulate_whole.Request(first, **options).plan()
+        simulate_whole.SeedRequest(first, **options).plan()
         search.mutants_by_name([options["mutant"]] if options["mutant"] else [])
     except ValueError as error:
         raise click.UsageError(str(error)) from error
@@ -341,17 +343,17 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
             f"there is no mutant {error}; the mutants for `trilith chaos whole` are: {names}"
         ) from error
     tallies, executed = [], defaultdict[str, set[int]](set)
-    requests = (simulate_whole.Request(one, **options) for one in range(first, last + 1))
+    requests = (simulate_whole.SeedRequest(one, **options) for one in range(first, last + 1))
     for request, result in simulate_whole.simulate(requests, jobs):
         print_message(result.describe(request))
         if not result.broken and not any(name.startswith(campaign.FAULT_PREFIX) for name in result.counts):
             print_message(f"no fault was injected for seed {result.seed}")
-        tallies.append(result.to_tally())
+        tallies.append(result.to_batch_results())
         for file, lines in result.lines.items():
             executed[file].update(lines)
     if options["coverage"]:
         print_message(line_coverage.coverage_table(executed))
-    _print_tally_and_exit(campaign.sum_tallies(tallies), as_json=as_json)
+    _print_results_and_exit(campaign.sum_batch_results(tallies), as_json=as_json)
 
 
 @click.command()

@@ -25,11 +25,11 @@ from cluster.config import FILE_NAME, ChunkdConfig, Config, check_folder_availab
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
-from cluster.idle import allow_idling
+from cluster.idle import run_idle_tracker
 from cluster.local.hints import replace_disk_command
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
-from cluster.process import initialize_node, keep_freed_memory, notify_ready, use_single_malloc_arena
+from cluster.process import initialize_node, make_malloc_retain_freed_memory, notify_ready, use_single_malloc_arena
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.tasks import leaf_exceptions
 
@@ -105,7 +105,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
                     bytes_free=free,
                 )
                 notify_ready()
-                nursery.start_soon(allow_idling, config)
+                nursery.start_soon(run_idle_tracker, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)
                     break
@@ -147,7 +147,7 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
 
 def configure_malloc() -> None:
     """Configure malloc to keep freed buffers for reuse, and to use one heap for all threads."""
-    keep_freed_memory()
+    make_malloc_retain_freed_memory()
     use_single_malloc_arena()  # otherwise each thread that has run a compaction keeps its own 4 MiB
 
 

@@ -19,7 +19,7 @@ import trio
 from chunkd.protocol.budget_timeout import BEGIN_SHARE, WAIT_SHARE, give_up_at, partial_deadline
 from chunkd.protocol.host_ceiling import Direction
 from cluster.errors import Unavailable
-from cluster.idle import may_sleep
+from cluster.idle import may_drive_spin_down
 from cluster.limits import CHUNK_BYTES
 from cluster.memory import memory_budget
 
@@ -70,7 +70,7 @@ class DiskBudget:
     @property
     def is_asleep(self) -> bool:
         """Whether the drive has been unused for so long that routine work should not wake it (`cluster.idle`)."""
-        return not self._clients and not self.has_transfers and may_sleep(self._used_at)
+        return not self._clients and not self.has_transfers and may_drive_spin_down(self._used_at)
 
     def record_use(self) -> None:
         """Record that the drive was just used, and is therefore awake."""
@@ -113,7 +113,7 @@ class DiskBudget:
             free.release()
 
     @asynccontextmanager
-    async def take_turn(self, until: float = math.inf) -> AsyncIterator[None]:
+    async def reserve_time_slice(self, until: float = math.inf) -> AsyncIterator[None]:
         """Reserve the disk for one time slice of background work.
 
         Raises Unavailable (Overloaded) if the time slice does not start by `until`.
@@ -127,7 +127,7 @@ class DiskBudget:
             try:
                 yield
             finally:
-                self._end_turn(self._clients_waited_s() - waited_s)
+                self._end_time_slice(self._clients_waited_s() - waited_s)
         finally:
             self._turns.release()
 
@@ -138,7 +138,7 @@ class DiskBudget:
             while self._clients:
                 await self._no_clients.park()
 
-    def _end_turn(self, waited_s: float) -> None:
+    def _end_time_slice(self, waited_s: float) -> None:
         now, began = trio.current_time(), self._turn_began
         self._rest_until = min(
             max(self._rest_until, began - AVERAGING_WINDOW_S) + waited_s / BACKGROUND_SHARE, now + STALLED_S

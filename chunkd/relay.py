@@ -47,7 +47,7 @@ class Relay:
             self._last += 1
             self._messages.append(_Message(self._last, now, request.to, sender, request.body))
             self._bytes += len(request.body) + _OVERHEAD_BYTES
-        self._trim(now)
+        self._drop_old_messages(now)
         after = request.after if request.boot == self._boot else 0
         has_gap = bool(request.boot) and (request.boot != self._boot or after < self._last - len(self._messages))
         newer = takewhile(lambda one: one.number > after, reversed(self._messages)) if request.topic else ()
@@ -62,9 +62,9 @@ class Relay:
 
     def has_messages(self, topic: str, now: float) -> bool:
         """Return whether a topic has a recent message."""
-        self._trim(now)
+        self._drop_old_messages(now)
         return any(one.topic == topic for one in self._messages)
 
-    def _trim(self, now: float) -> None:
+    def _drop_old_messages(self, now: float) -> None:
         while self._messages and (self._bytes > BYTES_MAX or self._messages[0].at < now - RELAY_KEPT_S):
             self._bytes -= len(self._messages.popleft().body) + _OVERHEAD_BYTES

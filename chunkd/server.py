@@ -86,7 +86,7 @@ class ChunkServer:
         """
         listen = parse_address(self._node.listen, self._config.base)
         calls = {
-            Method.HAVE: self._handle_have,
+            Method.HAVE: self._handle_has_chunks,
             Method.STAT: self._handle_stat,
             Method.RENEW: self._handle_renew,
             Method.DELETE: self._handle_delete,
@@ -101,7 +101,7 @@ class ChunkServer:
             Method.WORKER_REPORTS: self._handle_worker_reports,
             Method.RELAY: self._handle_relay,
             Method.PRESENT: self._handle_current_revision,
-            Method.FILES: self._handle_files,
+            Method.FILES: self._handle_replica_files,
             Method.SET_CAPACITY: self._handle_set_capacity,
             Method.NOTE_SHORT: self._handle_under_replicated_report,
             Method.NEXT_SHORT: self._handle_next_under_replicated,
@@ -163,7 +163,7 @@ class ChunkServer:
 
     # ---- RPC handlers
 
-    async def _handle_have(self, request: Request) -> bytes:
+    async def _handle_has_chunks(self, request: Request) -> bytes:
         body = decode_request(request, messages.HasChunksRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         return _encode_results(await self._threads.run_listing(self._store.has_chunks, chunk_names(request, body.ids)))
@@ -206,7 +206,7 @@ class ChunkServer:
         ids, more = await self._threads.run_listing(self._store.list_page, space_of(request), body.after, body.limit)
         return _encode(messages.ChunkPage(tuple(ids), more))
 
-    async def _handle_files(self, request: Request) -> bytes:
+    async def _handle_replica_files(self, request: Request) -> bytes:
         body = decode_request(request, messages.FilesRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         files = await self._threads.read(self._store.replica_files, chunk_names(request, body.ids))

@@ -94,8 +94,8 @@ class StoreThreads:
 
     async def run_background[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
         """Run background work in a thread, within one time slice of the disk's budget. Raises the errors of
-        `DiskBudget.take_turn`."""
-        async with self.budget.take_turn(until):
+        `DiskBudget.reserve_time_slice`."""
+        async with self.budget.reserve_time_slice(until):
             return await _in_thread(self._background, call, *arguments)
 
 

@@ -32,7 +32,7 @@ from cluster.memory import memory_budget
 from cluster.rpc.client import FILE_NOT_TAKEN
 from cluster.rpc.server import Reply, Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 
 DRAIN_SHARE = 0.3
 """The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
@@ -71,7 +71,7 @@ class Transfers:
 
     async def drain(self) -> None:
         """Refuse new transfers, and wait a limited time for the running transfers to finish."""
-        with move_on_after_running(self._config.timings.shutdown_s * DRAIN_SHARE):
+        with move_on_after_unfrozen_time(self._config.timings.shutdown_s * DRAIN_SHARE):
             await self.wait_all_finished()
 
     async def wait_all_finished(self) -> None:
@@ -113,7 +113,7 @@ class Transfers:
         """Handle PUT_SMALL by adding the chunk to a group of puts. Raises WouldBlock if no thread is free."""
         name, body = self._decode_small_put(request)
         self._check_admission()
-        on_end = partial(self._finish_call, reply, 0)
+        on_end = partial(self._finish_put_and_reply, reply, 0)
         self._small.put_nowait(
             UnverifiedChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
         )
@@ -141,13 +141,13 @@ class Transfers:
         data = memoryview(map_passed_file(request.file, size, body.offset))
         chunk, on_end = (
             UnverifiedChunk(name, data, body.hashes, body.cached, body.data),
-            partial(self._finish_call, reply, size),
+            partial(self._finish_put_and_reply, reply, size),
         )
         self._large.put_nowait(chunk, body.seen, request.peer.name, body.uploads, on_end)
         self._mappable_bytes -= size
         self.count += 1
 
-    def _finish_call(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
+    def _finish_put_and_reply(self, reply: Reply, mapped_bytes: int, error: TrilithError | None) -> None:
         self._mappable_bytes += mapped_bytes
         self._record_transfer_finished()
         if error is None:

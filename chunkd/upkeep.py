@@ -43,7 +43,7 @@ class StoreMaintenance:
                 await self._empty_trash()
                 await self._wait_for_next_round()
                 self.wake_compaction()
-                await self._update_tables()
+                await self._update_pack_and_file_tables()
 
     async def _wait_for_next_round(self) -> None:
         """Wait until maintenance is due again. It is not due while the drive sleeps, unless the drive is low on space
@@ -69,17 +69,17 @@ class StoreMaintenance:
         """Wake the compaction task, because deleted records in packs may have expired from the trash."""
         self._woken.set()
 
-    async def _may_erase(self) -> bool:
+    async def _may_erase_deleted_chunks(self) -> bool:
         return trio.current_time() >= self._grace_until or await self._threads.read(self._store.is_low_on_space)
 
     async def _empty_trash(self) -> None:
         try:
-            if await self._may_erase() and (count := await self._threads.write(self._store.empty_trash)):
+            if await self._may_erase_deleted_chunks() and (count := await self._threads.write(self._store.empty_trash)):
                 _log.info("trash_emptied", files=count)
         except Unavailable as error:
             _log.error("trash_not_emptied", reason=error.message)
 
-    async def _update_tables(self) -> None:
+    async def _update_pack_and_file_tables(self) -> None:
         try:
             await self._threads.write(self._store.run_maintenance)
             with trio.move_on_after(MAINTENANCE_INTERVAL_S):
@@ -94,7 +94,9 @@ class StoreMaintenance:
             await trio.sleep(COMPACTION_DELAY_S)
             self._woken = trio.Event()
             try:
-                while await self._may_erase() and await self._threads.run_background(self._store.compact):
+                while await self._may_erase_deleted_chunks() and await self._threads.run_background(
+                    self._store.compact
+                ):
                     pass
             except Unavailable as error:
                 _log.error("compaction_failed", reason=error.message)

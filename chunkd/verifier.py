@@ -82,7 +82,7 @@ class Verifier:
     async def verify(self, names: Sequence[ChunkName]) -> list[Verdict]:
         """Verify replicas for one time slice, and return `good`, `bad` or `missing` for each of the first `names`, but
         for at least one. Raises Unavailable."""
-        return (await self._threads.run_background(self._verify_for_one_turn, names))[0]
+        return (await self._threads.run_background(self._verify_for_one_time_slice, names))[0]
 
     def queue_after_read(self, names: Iterable[ChunkName]) -> None:
         """Queue for verification the chunks that clients have read, from any disk, unless they were verified
@@ -147,7 +147,7 @@ class Verifier:
     async def _verify_queued(self) -> float:
         """Verify queued replicas for one time slice, and return its duration. Raises Unavailable."""
         names = [*islice(self._queue, BATCH)]
-        verdicts, took_s = await self._threads.run_background(self._verify_for_one_turn, names)
+        verdicts, took_s = await self._threads.run_background(self._verify_for_one_time_slice, names)
         for verdict in verdicts:
             name = self._queue.popleft()
             self._counts.after_read += 1
@@ -174,13 +174,13 @@ class Verifier:
         file."""
         began = time.monotonic()
         for name in names:
-            if self._store.is_file_suspect(name):
+            if self._store.has_bad_header_or_size(name):
                 self._verify(name)
             if (took_s := time.monotonic() - began) >= TURN_S:
                 return took_s
         return None
 
-    def _verify_for_one_turn(self, names: Sequence[ChunkName]) -> tuple[list[Verdict], float]:
+    def _verify_for_one_time_slice(self, names: Sequence[ChunkName]) -> tuple[list[Verdict], float]:
         """Verify replicas until one time slice has passed, and return the result for each and the elapsed time."""
         began = time.monotonic()
         verdicts: list[Verdict] = []

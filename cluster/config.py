@@ -21,8 +21,8 @@ import msgspec
 from cluster.errors import Refused
 from cluster.host_files import TOP_LEVEL_FILES, is_server_folder
 from cluster.ldap import LdapConfig
-from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
-from cluster.oidc import JWKS_URL, OidcConfig, invalid_oidc
+from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timings, why_timings_invalid
+from cluster.oidc import JWKS_URL, OidcConfig, why_oidc_invalid
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
 from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, persistent_folder_of
@@ -485,13 +485,13 @@ def validate_config(raw: dict[str, Any], file: Path) -> Config:
 def invalid(config: Config) -> str | None:
     """Return the reason why the configuration is invalid, or None if it is valid."""
     reason = (
-        _invalid_names([node.name for node in config.nodes])
-        or _invalid_members(config)
-        or _invalid_s3(config.s3)
-        or invalid_oidc(config.oidc)
+        _validate_node_names([node.name for node in config.nodes])
+        or _validate_members(config)
+        or _validate_s3_section(config.s3)
+        or why_oidc_invalid(config.oidc)
         or config.ldap.invalid()
-        or _invalid_webhook("audit", config.audit.webhook)
-        or _invalid_webhook("alerts", config.alerts.webhook)
+        or _validate_webhook_url("audit", config.audit.webhook)
+        or _validate_webhook_url("alerts", config.alerts.webhook)
         or config.outbound.invalid()
     )
     if reason is not None:
@@ -510,13 +510,13 @@ def invalid(config: Config) -> str | None:
         for name in section.__struct_fields__:
             if (getattr(section, name) or 0) < 0:
                 return f"{name} is {getattr(section, name)}; it must not be negative"
-    reason = invalid_timings(config.timings)
+    reason = why_timings_invalid(config.timings)
     if reason is not None:
         return f"timings: {reason}"
-    return _invalid_addresses(config)
+    return _validate_addresses(config)
 
 
-def _invalid_members(config: Config) -> str | None:
+def _validate_members(config: Config) -> str | None:
     slots, first = sorted(member.slot for member in config.member), len(config.founders or config.member)
     if first not in (1, 3, 5):
         return f"there are {first} members; a cluster must be created with 1, 3 or 5 members"
@@ -529,7 +529,7 @@ def _invalid_members(config: Config) -> str | None:
     )
 
 
-def _invalid_addresses(config: Config) -> str | None:
+def _validate_addresses(config: Config) -> str | None:
     for node in config.nodes:
         addresses = () if isinstance(node, ApiConfig | StewardConfig) else (node.listen, node.dial or node.listen)
         for text in addresses:
@@ -540,7 +540,7 @@ def _invalid_addresses(config: Config) -> str | None:
     return None
 
 
-def _invalid_names(names: list[str]) -> str | None:
+def _validate_node_names(names: list[str]) -> str | None:
     for name in names:
         if not _NODE_NAME.fullmatch(name) or name in _RESERVED_NAMES:
             return (
@@ -550,7 +550,7 @@ def _invalid_names(names: list[str]) -> str | None:
     return f"these node names are used more than once: {', '.join(sorted(doubled))}" if doubled else None
 
 
-def _invalid_s3(section: S3Config) -> str | None:
+def _validate_s3_section(section: S3Config) -> str | None:
     for domain in section.domains:
         if not DOMAIN.fullmatch(domain):
             return (
@@ -588,7 +588,7 @@ def _is_console_url(url: str) -> bool:
     return _is_http_url(url) and bool(re.fullmatch(r"https?://[\w.:\[\]-]+(/[\w.~%-]+)*/?", url, re.ASCII))
 
 
-def _invalid_webhook(section: str, url: str) -> str | None:
+def _validate_webhook_url(section: str, url: str) -> str | None:
     if url and not _is_http_url(url.rstrip()):
         return (  # the message omits the URL, which may contain a password
             f"{section}.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces, "
@@ -683,15 +683,15 @@ def dump(config: Config) -> str:
     """
     values = msgspec.to_builtins(config)
     del values["base"]
-    return dump_values(values)
+    return dump_raw_config(values)
 
 
-def dump_values(values: dict[str, Any]) -> str:
+def dump_raw_config(values: dict[str, Any]) -> str:
     """Return the raw values of a configuration file as TOML."""
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():
-        if sections := sections_of(value):
+        if sections := toml_tables_of(value):
             tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
         # Omit these keys while they are empty or off, because earlier releases refuse them.
         elif value not in ((), []) and (value or name not in ("coded", "compress")):
@@ -699,7 +699,7 @@ def dump_values(values: dict[str, Any]) -> str:
     return "\n".join([*lines, "", *tables])
 
 
-def sections_of(value: Any) -> list[dict[str, Any]]:
+def toml_tables_of(value: Any) -> list[dict[str, Any]]:
     """Return the TOML tables that a top-level value consists of, or an empty list for a plain value."""
     return [one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, dict)]
 

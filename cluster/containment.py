@@ -12,7 +12,7 @@ from cluster.log import get_logger
 _log = get_logger("server")
 
 
-def contain_error(
+def log_or_reraise_connection_error(
     error: BaseException, event: str = "connection_failed", expected: tuple[type[Exception], ...] = (), **fields: object
 ) -> None:
     """Handle an error that `except BaseException` caught while serving one connection or call.

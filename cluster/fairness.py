@@ -29,7 +29,7 @@ _RECHECK_S = 1.0
 """How often a waiting task checks for slots that became free without a call to `release`."""
 
 
-def is_within_share(caller: str, held: int, free: int) -> bool:
+def is_within_fair_share(caller: str, held: int, free: int) -> bool:
     """Return whether a caller that holds the amount `held` of a resource may acquire more, given the `free` amount."""
     return free > 0 and (held < HELD_PER_FREE * free or caller == BACKGROUND_CALLER)
 
@@ -123,7 +123,7 @@ class FairSemaphore:
 
     def _may_acquire(self, caller: str, most: int) -> bool:
         busy = max(0, self.taken - self._idle())
-        return is_within_share(caller, min(busy, self.held.get(caller, 0)), most - busy)
+        return is_within_fair_share(caller, min(busy, self.held.get(caller, 0)), most - busy)
 
     def _grant_to_waiters(self) -> None:
         while self.waiting.length:

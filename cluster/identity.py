@@ -80,7 +80,7 @@ class NodeIdentity:
     server_context: ssl.SSLContext | None = None
     client_context: ssl.SSLContext | None = None
     role: str = ""
-    files: KeyFiles | None = None
+    files: TlsKeyFileWatcher | None = None
     run: Path | None = None
 
     def with_current_keys(self) -> NodeIdentity:
@@ -88,7 +88,7 @@ class NodeIdentity:
         return self if self.files is None else self.files.reload_if_changed(self)
 
 
-class KeyFiles:
+class TlsKeyFileWatcher:
     """Watches a node's certificate, private key and CA certificate in a folder for changes.
 
     Changed files are used as soon as they match each other. Until then the previous files stay in use. Open connections
@@ -162,7 +162,7 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
     """
     if not uses_tcp(config):
         found = NodeIdentity(
-            config.cluster_id, name, files=KeyFiles(config.path(config.identity.tls), name, seen=False)
+            config.cluster_id, name, files=TlsKeyFileWatcher(config.path(config.identity.tls), name, seen=False)
         )
     else:
         found = load_tls_identity(config.path(config.identity.tls), config.cluster_id, name)
@@ -225,7 +225,7 @@ def load_tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
         server.num_tickets = 0  # connections are long-lived, and a resumed session has no certificate chain
     except (OSError, ssl.SSLError) as error:
         raise Refused("BadKeys", f"the keys of {name} in {folder} cannot be used: {error}") from error
-    return NodeIdentity(cluster_id, name, server, client, files=KeyFiles(folder, name))
+    return NodeIdentity(cluster_id, name, server, client, files=TlsKeyFileWatcher(folder, name))
 
 
 def peer_role(certificate: bytes) -> str:
@@ -350,7 +350,7 @@ def make_self_signed_certificate(name: str, *extensions: x509.ExtensionType) -> 
     return certificate.public_bytes(serialization.Encoding.PEM), _private_key_pem(key)
 
 
-def invalid_key(key: Credentials) -> str | None:
+def why_credentials_invalid(key: Credentials) -> str | None:
     """Return the reason why the credentials are invalid, or None. The reason never includes any part of the secret."""
     if not ACCESS_KEY.fullmatch(key.access_key):
         return (

@@ -79,12 +79,12 @@ def is_asleep() -> bool:
     return _process.is_asleep
 
 
-def may_sleep(used_at: float) -> bool:
+def may_drive_spin_down(used_at: float) -> bool:
     """Return whether a drive that was last used at `used_at` (event loop time) should be allowed to spin down."""
     return trio.current_time() >= used_at + SLEEP_AFTER_S and time.time() % 86_400 >= AWAKE_AFTER_MIDNIGHT_S
 
 
-async def wait_awake() -> None:
+async def wait_until_drives_in_use() -> None:
     """Wait until this process may use the data drives again, that is, until `is_asleep` is False."""
     while _process.is_asleep:
         await _process.dozing.park()
@@ -97,7 +97,7 @@ def idle_since() -> float:
 
 def record_activity() -> None:
     """Record activity, which returns all periodic tasks to their normal intervals. Call it on the event loop."""
-    _process.active_at = math.inf  # `allow_idling` replaces this with the current time
+    _process.active_at = math.inf  # `run_idle_tracker` replaces this with the current time
     if _process.is_idle:
         _process.is_idle = False
         _process.ticking.unpark_all()
@@ -109,7 +109,7 @@ def record_drive_use() -> None:
 
     Other activity, such as a stall of an overloaded machine, must not spin up the drives.
     """
-    _process.used_at, _process.is_asleep = math.inf, False  # `allow_idling` replaces inf with the current time
+    _process.used_at, _process.is_asleep = math.inf, False  # `run_idle_tracker` replaces inf with the current time
 
 
 def tick_number() -> int:
@@ -129,7 +129,7 @@ async def sleep_until_poll(seconds: float, *, ticks: int = 1) -> None:
             if _process.is_idle:
                 await _process.ticking.park()
     else:
-        await trio.sleep(_align_duration(seconds))
+        await trio.sleep(_align_sleep_to_wall_clock(seconds))
 
 
 async def sleep_while_idle(seconds: float) -> None:
@@ -138,13 +138,13 @@ async def sleep_while_idle(seconds: float) -> None:
     In an idle process, the sleep lasts until the next activity, but at most `IDLE_CHECK_INTERVAL_S` (or `seconds`, if
     that is longer).
     """
-    due = trio.current_time() + _align_duration(seconds)
+    due = trio.current_time() + _align_sleep_to_wall_clock(seconds)
     if _process.is_idle and seconds < IDLE_CHECK_INTERVAL_S:
         await _process.dozing.park()
     await trio.sleep_until(due)
 
 
-def _align_duration(seconds: float) -> float:
+def _align_sleep_to_wall_clock(seconds: float) -> float:
     """Return a sleep duration, adjusted so that the sleep ends closer to other sleeps of the same length."""
     if not (_process.may_idle and 0.25 < seconds < IDLE_CHECK_INTERVAL_S):
         return seconds
@@ -153,7 +153,7 @@ def _align_duration(seconds: float) -> float:
     return seconds - max(-drift_s_max, min(late_s, drift_s_max))
 
 
-async def allow_idling(config: Config) -> None:
+async def run_idle_tracker(config: Config) -> None:
     """Track whether this process is idle or asleep, and align its periodic sleeps. Runs until cancelled."""
     identity, seen = config.identity, None
     watched = [config.base, Path(config.base, FILE_NAME)]
@@ -173,7 +173,7 @@ async def allow_idling(config: Config) -> None:
             _process.active_at = min(_process.active_at, now)
             was_idle, _process.is_idle = _process.is_idle, now >= _process.active_at + IDLE_AFTER_S
             _process.used_at = min(_process.used_at, now)
-            _process.is_asleep = may_sleep(_process.used_at)
+            _process.is_asleep = may_drive_spin_down(_process.used_at)
             if keeps_pages != _process.is_asleep:
                 set_database_pages_locked(keeps_pages := _process.is_asleep)
             if _process.is_idle and not was_idle:

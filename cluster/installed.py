@@ -31,38 +31,38 @@ class _ImportGuard:
     def __init__(self, restart: Callable[[], NoReturn]) -> None:
         self.restart = restart
         self._times: dict[str, int] = {}
-        self.record_packages()
+        self.record_package_install_times()
 
-    def record_packages(self) -> None:
+    def record_package_install_times(self) -> None:
         packages = {name for name in [*sys.modules] if "." not in name} - sys.stdlib_module_names
-        self._times = {name: found for name in packages if (found := _installed_at(name)) is not None} | self._times
+        self._times = {name: found for name in packages if (found := _package_mtime(name)) is not None} | self._times
 
     def find_spec(self, name: str, _path: object, _target: object = None) -> None:
         if (package := name.partition(".")[0]) not in sys.stdlib_module_names:
             for one in (_OWN_PACKAGE, package):
-                if (found := _installed_at(one)) is not None and self._times.setdefault(one, found) != found:
+                if (found := _package_mtime(one)) is not None and self._times.setdefault(one, found) != found:
                     self.restart()
 
-    def is_replaced(self) -> bool:
-        return any(_installed_at(name) not in (None, found) for name, found in [*self._times.items()])
+    def is_version_replaced(self) -> bool:
+        return any(_package_mtime(name) not in (None, found) for name, found in [*self._times.items()])
 
 
 def is_version_replaced() -> bool:
     """Return whether another version was installed since this process started. Always False without `guard_imports`."""
-    return any(one.is_replaced() for one in _installed_guards())
+    return any(one.is_version_replaced() for one in _installed_guards())
 
 
-def record_packages() -> None:
+def record_package_install_times() -> None:
     """Record the installation times of all imported packages in the import guard. Call it before forking."""
     for one in _installed_guards():
-        one.record_packages()
+        one.record_package_install_times()
 
 
 def _installed_guards() -> list[_ImportGuard]:
     return [one for one in sys.meta_path if isinstance(one, _ImportGuard)]
 
 
-def _installed_at(package: str) -> int | None:
+def _package_mtime(package: str) -> int | None:
     """Return the modification time of an imported package's file: -1 if the file is gone, and None if unknown."""
     file = getattr(sys.modules.get(package), "__dict__", {}).get("__file__")  # getattr would load a lazy module
     try:
@@ -86,7 +86,7 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
 
 
 @contextmanager
-def restarting_if_replaced() -> Iterator[None]:
+def restart_on_version_change() -> Iterator[None]:
     """Restart this process, after stopping its children, if an import would mix two installed versions.
 
     Such an import raises VersionReplaced, so that the children shut down cleanly. `reexec_process` then restarts the

@@ -12,11 +12,11 @@ from cluster.disk import sync_directory
 from cluster.mirror_folders import MIRRORS
 
 
-def has_keep_mark(disk: Path, cluster_id: str) -> bool:
+def has_no_erase_marker(disk: Path, cluster_id: str) -> bool:
     return any((disk / MIRRORS).glob(f"{cluster_id}.*.keep"))
 
 
-def set_keep_mark(disk: Path, cluster_id: str, slot: int) -> None:
+def set_no_erase_marker(disk: Path, cluster_id: str, slot: int) -> None:
     """Create the marker file that stops a disk's chunk daemon from erasing data. Raises OSError if that fails."""
     (disk / MIRRORS).mkdir(mode=0o700, exist_ok=True)
     (disk / MIRRORS / f"{cluster_id}.{slot}.keep").touch(0o600)
@@ -24,7 +24,7 @@ def set_keep_mark(disk: Path, cluster_id: str, slot: int) -> None:
     sync_directory(disk)
 
 
-def clear_keep_marks(disk: Path, cluster_id: str, except_slots: Iterable[int] = ()) -> None:
+def clear_no_erase_markers(disk: Path, cluster_id: str, except_slots: Iterable[int] = ()) -> None:
     """Remove the marker files that block erasing from a disk, for all clusters. Keep only the markers of this cluster's
     members whose slot numbers are in `except_slots`.
 

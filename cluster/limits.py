@@ -216,7 +216,7 @@ RENAMED_SETTINGS = {
 """The old names of renamed settings, by section, mapped to the current names. The old names are still accepted."""
 
 
-def invalid_timings(timings: Timings) -> str | None:
+def why_timings_invalid(timings: Timings) -> str | None:
     """Return the reason why the timings are invalid, or None if they are valid."""
     if not 0 < 3 * timings.heartbeat_s < timings.election_timeout_min_s < timings.election_timeout_max_s:
         return (

@@ -9,7 +9,7 @@ import trio
 
 from cluster.config import Config
 from cluster.disk import write_file
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 from cluster.twin_files import has_format_file
 
 UNDER_REPLICATED_FLAG_NAME = "short"
@@ -17,7 +17,7 @@ UNDER_REPLICATED_FLAG_NAME = "short"
 
 async def flag_disks_under_replicated(config: Config, wait_s: float) -> None:
     """Create the under-replicated flag file on each disk of this host, waiting at most `wait_s` for slow disks."""
-    with move_on_after_running(wait_s):
+    with move_on_after_unfrozen_time(wait_s):
         async with trio.open_nursery() as nursery:
             for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):
                 nursery.start_soon(partial(trio.to_thread.run_sync, _write_flag, folder, abandon_on_cancel=True))

@@ -23,7 +23,7 @@ def available_cores() -> float:
     return found
 
 
-def whole_cores() -> int:
+def available_cores_rounded_up() -> int:
     """Return the available cores rounded up, which is how many threads or processes can compute in parallel."""
     return math.ceil(available_cores())
 

@@ -17,7 +17,7 @@ ROLES_VARIABLE = "TRILITH_HOST_ROLES"
 """Environment variable in which the supervisor lists the roles of all its processes."""
 
 STARTED_SHARE = 0.9
-"""The fraction of their idle memory (`idle_bytes`) that processes use before their first request (measured)."""
+"""The fraction of their idle memory (`idle_memory_bytes`) that processes use before their first request (measured)."""
 
 _SHARED_BYTES = 48 * MIB
 """The memory of the supervisor and of the modules that its forks share (measured)."""
@@ -46,14 +46,14 @@ _BYTES_PER_WEIGHT_MIN = 2 * MIB
 """The minimum memory budget per unit of role weight. The buffers at their minimum sizes exceed a smaller budget."""
 
 
-def idle_bytes(roles: Iterable[str]) -> int:
+def idle_memory_bytes(roles: Iterable[str]) -> int:
     """Return the memory that a host with these roles uses while idle."""
     return _SHARED_BYTES + sum(_ROLES[role].idle_bytes for role in roles)
 
 
 def minimum_limit_bytes(roles: Sequence[str]) -> int:
     """Return the lowest memory limit that these roles stay within under load, rounded up to 32 MiB."""
-    needed = idle_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _total_weight(roles)
+    needed = idle_memory_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _total_weight(roles)
     return needed + -needed % (32 * MIB)
 
 
@@ -62,8 +62,8 @@ def describe_memory_shortage(limit: int, roles: Sequence[str]) -> str:
     if limit >= (needed := minimum_limit_bytes(roles)):
         return ""
     return (
-        f"the memory limit of {limit // MIB} MiB is too low: this host uses about {idle_bytes(roles) // MIB} MiB when "
-        f"idle, and needs {needed // MIB} MiB under load; raise the limit of its container or service"
+        f"the memory limit of {limit // MIB} MiB is too low: this host uses about {idle_memory_bytes(roles) // MIB} "
+        f"MiB when idle, and needs {needed // MIB} MiB under load; raise the limit of its container or service"
     )
 
 
@@ -93,7 +93,7 @@ class MemoryBudget:
         if self.limit is not None:
             announced = [one for one in os.environ.get(ROLES_VARIABLE, "").split() if one in _ROLES]
             self.roles = announced if role in announced else [role]
-            left = max(0, self.limit - idle_bytes(self.roles) - _COMMAND_BYTES)
+            left = max(0, self.limit - idle_memory_bytes(self.roles) - _COMMAND_BYTES)
             # Keep a memory margin for `autojoin`, for TLS between hosts, and for restarted processes, which share no
             # modules with the supervisor.
             self.host_bytes = left - min(96 * MIB, max(0, left - 128 * MIB) // 2)

@@ -16,7 +16,7 @@ import msgspec
 
 from cluster.disk import sync_directory
 from cluster.errors import UNDECODABLE, Unavailable
-from cluster.twin_files import FORMAT_NAME, read_twins
+from cluster.twin_files import FORMAT_NAME, read_duplicated_file
 
 MIRRORS = "mirrors"
 
@@ -68,7 +68,7 @@ def verified_disk_id(disk: Path, cluster_id: str) -> str:
     Raises Unavailable (NoDisk) if it does not, and OSError if the disk cannot be read.
     """
     with suppress(FileNotFoundError, NotADirectoryError, *UNDECODABLE):
-        found = read_twins(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_DiskIdentity))
+        found = read_duplicated_file(disk / FORMAT_NAME, lambda text: msgspec.json.decode(text, type=_DiskIdentity))
         if found.cluster_id == cluster_id:
             return found.disk_id
     raise Unavailable("NoDisk", f"{disk} is not a disk of this cluster, or is not mounted")

@@ -59,7 +59,7 @@ def minio_role_name(client_id: str) -> str:
     return base64.urlsafe_b64encode(digest).decode().rstrip("=")
 
 
-def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
+def why_oidc_invalid(issuers: tuple[OidcConfig, ...]) -> str | None:
     """Return the reason why the `[[oidc]]` sections are invalid, or None if they are valid."""
     for each in issuers:
         if not _ISSUER.fullmatch(each.issuer):
@@ -70,7 +70,7 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
             return f"oidc.jwks_url is {each.jwks_url!r}; it must begin with https://, or http://127.0.0.1"
         if not all(each.audiences) or not each.audiences:
             return f"oidc.audiences of {each.issuer!r} must name at least one audience"
-        if reason := _invalid_policies(each, issuers) or _invalid_sign_in(each):
+        if reason := _why_policy_settings_invalid(each, issuers) or _why_sign_in_settings_invalid(each):
             return reason
     names = [each.issuer for each in issuers if not each.assigns_policies_directly]
     return (
@@ -80,7 +80,7 @@ def invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
     )
 
 
-def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str | None:
+def _why_policy_settings_invalid(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str | None:
     if sum(map(bool, (oidc.roles, oidc.policies, oidc.policy_claim))) > 1:
         return f"{oidc.issuer!r} can have only one of oidc.roles, oidc.policies and oidc.policy_claim"
     if not oidc.assigns_policies_directly:
@@ -93,7 +93,7 @@ def _invalid_policies(oidc: OidcConfig, issuers: tuple[OidcConfig, ...]) -> str 
     return None
 
 
-def _invalid_sign_in(oidc: OidcConfig) -> str | None:
+def _why_sign_in_settings_invalid(oidc: OidcConfig) -> str | None:
     if not oidc.client_id:
         is_meant = oidc.roles or oidc.client_secret_file or oidc.client_secret or oidc.label
         return f"oidc.client_id of {oidc.issuer!r} is missing; sign-in to the console needs it" if is_meant else None

@@ -165,7 +165,7 @@ def listens_on_all_addresses(port: int) -> bool:
     return False
 
 
-class EarlyPort:
+class StartupListenSocket:
     """An object port that listens from the very beginning of startup, until the first API process inherits its socket.
 
     Meanwhile, connections wait in the socket's backlog. A health check that gives up after three refused connections
@@ -194,7 +194,9 @@ class EarlyPort:
 
 
 @contextlib.contextmanager
-def reserved_ports(apis: Sequence[ApiConfig], early: EarlyPort | None = None) -> Iterator[dict[str, tuple[str, str]]]:
+def reserved_ports(
+    apis: Sequence[ApiConfig], early: StartupListenSocket | None = None
+) -> Iterator[dict[str, tuple[str, str]]]:
     """Reserve the object and operator ports of the API processes, and yield their actual `host:port` addresses.
 
     Port 0 is replaced by a free port. A socket that is bound (SO_REUSEPORT) but does not listen gets no connections,

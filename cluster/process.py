@@ -91,7 +91,7 @@ def raise_open_files_limit() -> int:
     return most
 
 
-def enable_buffer_reuse() -> None:
+def raise_malloc_mmap_threshold() -> None:
     """Make glibc reuse freed buffers of several MiB from now on, instead of faulting their pages in each time.
 
     glibc raises its thresholds automatically when a larger block is freed (mallopt(3), M_MMAP_THRESHOLD).
@@ -104,10 +104,10 @@ def apply_memory_limit(role: str) -> None:
     memory_budget.configure_for_role(role)
     if memory_budget.host_bytes < GIB:
         use_single_malloc_arena()
-        keep_freed_memory()
+        make_malloc_retain_freed_memory()
 
 
-def keep_freed_memory() -> None:
+def make_malloc_retain_freed_memory() -> None:
     """Make malloc retain freed buffers, as far as the memory budget allows.
 
     New pages cost a page fault per 4 KiB, which is up to ten times the cost of copying the data.

@@ -181,7 +181,7 @@ class Sealer:
             raise _bad_seal_error(access_key, "is corrupt, or belongs to another access key") from None
         return secret.decode()
 
-    def is_current(self, sealed: bytes) -> bool:
+    def is_encrypted_with_current_key(self, sealed: bytes) -> bool:
         """Return whether a secret was encrypted with the current cluster key."""
         return sealed.startswith(self._keys[0].head)
 

@@ -89,7 +89,7 @@ async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
 
 
 @contextmanager
-def move_on_after_running(seconds: float, *, shield: bool = False) -> Iterator[trio.CancelScope]:
+def move_on_after_unfrozen_time(seconds: float, *, shield: bool = False) -> Iterator[trio.CancelScope]:
     """Time out like `trio.move_on_after`, but without counting time during which this process is frozen.
 
     Use it for shutdown steps, which get no second attempt.

@@ -21,14 +21,14 @@ FORMAT_NAME = "format"
 _BLANKS = bytes.maketrans(b"01", b" \t")
 
 
-def twin_paths(path: Path) -> tuple[Path, Path]:
+def duplicate_file_paths(path: Path) -> tuple[Path, Path]:
     """Return the paths of both copies of a file, in the order in which they are read and written."""
     return path, path.with_name(f"{path.name}.copy")
 
 
 def has_format_file(folder: Path | str) -> bool:
     """Return whether a folder contains either copy of a disk's format file, valid or not."""
-    return any(map(os.path.exists, twin_paths(Path(folder, FORMAT_NAME))))
+    return any(map(os.path.exists, duplicate_file_paths(Path(folder, FORMAT_NAME))))
 
 
 def disks_below(folder: Path) -> list[Path]:
@@ -36,38 +36,38 @@ def disks_below(folder: Path) -> list[Path]:
     return sorted(filter(has_format_file, folder.glob("*")))
 
 
-def encode_line(text: bytes) -> bytes:
+def encode_checksummed_line(text: bytes) -> bytes:
     """Return the file content for this text: the text, its whitespace-encoded checksum, and a newline."""
     return text + f"{zlib.crc32(text):032b}\n".encode().translate(_BLANKS)
 
 
-def decode_line(content: bytes) -> bytes:
+def decode_checksummed_line(content: bytes) -> bytes:
     """Verify the checksum in a file's content and return the text. Raises DecodeError if it is damaged or truncated."""
     text = content.rstrip()
-    if content not in (encode_line(text), text + b"\n"):
+    if content not in (encode_checksummed_line(text), text + b"\n"):
         raise msgspec.DecodeError("the file's checksum is wrong")
     return text
 
 
-def read_twins[T](path: Path, parse: Callable[[bytes], T]) -> T:
+def read_duplicated_file[T](path: Path, parse: Callable[[bytes], T]) -> T:
     """Read and parse the first valid copy of a duplicated file.
 
     Raises FileNotFoundError or NotADirectoryError only if both copies are missing. For other failures, raises another
     OSError or one of UNDECODABLE.
     """
     try:
-        return parse(decode_line(path.read_bytes()))
+        return parse(decode_checksummed_line(path.read_bytes()))
     except (FileNotFoundError, NotADirectoryError):
-        return parse(decode_line(twin_paths(path)[1].read_bytes()))
+        return parse(decode_checksummed_line(duplicate_file_paths(path)[1].read_bytes()))
     except (OSError, *UNDECODABLE):
         with suppress(FileNotFoundError):
-            return parse(decode_line(twin_paths(path)[1].read_bytes()))
+            return parse(decode_checksummed_line(duplicate_file_paths(path)[1].read_bytes()))
         raise
 
 
-def differing_twins(path: Path, text: bytes) -> list[Path]:
+def outdated_copies(path: Path, text: bytes) -> list[Path]:
     """Return the paths of the copies that do not contain this text with its checksum."""
-    return [one for one in twin_paths(path) if not _has_content(one, encode_line(text))]
+    return [one for one in duplicate_file_paths(path) if not _has_content(one, encode_checksummed_line(text))]
 
 
 def _has_content(path: Path, content: bytes) -> bool:

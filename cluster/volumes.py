@@ -95,7 +95,7 @@ def is_on_tmpfs(folder: Path) -> bool:
     return " - tmpfs " in _read_mounts().get(_mount_id(folder), "")
 
 
-def has_local_cache(folder: Path) -> bool:
+def serves_cached_reads_without_io(folder: Path) -> bool:
     """Return whether a folder's file system is known to serve cached files without any I/O. Blocks."""
     with suppress(OSError, KeyError):
         return _read_mounts()[_mount_id(folder)].partition(" - ")[2].startswith(("ext4 ", "xfs ", "btrfs ", "f2fs "))

@@ -17,7 +17,7 @@ from cluster.linux import resource
 from cluster.machine import is_memory_nearly_exhausted
 
 WINDOW_S = 15.0
-"""The minimum length of the time window over which a `Pressure` is measured."""
+"""The minimum length of the time window over which a `ResourcePressure` is measured."""
 
 FAULTS_PER_S_MIN = 5
 """The lowest rate of major page faults that indicates memory pressure. Running new code causes fewer."""
@@ -27,7 +27,7 @@ _SLOW_SYNC_S = 0.01  # faster syncs skip the kernel's CPU counters, which would 
 _RECENT_S = 300.0
 
 
-class Pressure(msgspec.Struct, frozen=True, array_like=True):
+class ResourcePressure(msgspec.Struct, frozen=True, array_like=True):
     """The CPU and memory pressure on a thread.
 
     `running` and `waiting` are the fractions of time in which the thread ran and waited for a CPU. `faults_per_s` is
@@ -50,9 +50,9 @@ class PressureGauge:
 
     def __init__(self) -> None:
         self._last: tuple[float, ...] = ()
-        self._pressure = Pressure()
+        self._pressure = ResourcePressure()
 
-    def read(self) -> Pressure:
+    def read(self) -> ResourcePressure:
         """Return the pressure in the last complete window. It is zero if the kernel has no scheduler statistics."""
         now, last = time.monotonic(), self._last
         if (not last or now >= last[0] + WINDOW_S) and (times := _processor_times()):
@@ -61,7 +61,7 @@ class PressureGauge:
                 _, running, waiting, faults = (
                     (new - old) / (now - last[0]) for new, old in zip(self._last, last, strict=True)
                 )
-                self._pressure = Pressure(
+                self._pressure = ResourcePressure(
                     running, waiting, faults * (faults >= FAULTS_PER_S_MIN and is_memory_nearly_exhausted())
                 )
         return self._pressure

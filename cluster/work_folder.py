@@ -120,7 +120,7 @@ def folder_identity(folder: Path) -> str:
     return f"{info.st_dev}-{info.st_ino}"
 
 
-def path_key(folder: Path) -> str:
+def folder_path_hash(folder: Path) -> str:
     """Return a hash of a folder's path, which identifies a folder that is missing or cannot be read."""
     return hashlib.sha256(os.fsencode(os.path.abspath(folder))).hexdigest()[:32]
 
@@ -129,13 +129,13 @@ def is_work_folder(folder: str | Path) -> bool:
     return Path(folder).parent.name.startswith(_PREFIX)
 
 
-def active_folder(folder: Path) -> Path:
+def work_folder_if_running(folder: Path) -> Path:
     """Return the work folder (a temporary copy of the settings and keys) of the host that is running on this cluster
     folder, or the folder itself if there is none."""
     try:
         key, owner = folder_identity(folder), folder.stat().st_uid
     except OSError:
-        key, owner = path_key(folder), 0
+        key, owner = folder_path_hash(folder), 0
     for uid in chain({os.geteuid(), owner}, _possible_host_users(folder)):
         for root in work_folder_roots(uid):
             with suppress(OSError):
@@ -182,7 +182,7 @@ def host_file_names(folder: Path) -> list[str]:
     return [*TOP_LEVEL_FILES]
 
 
-def read_findings(run: Path) -> list[FolderFinding]:
+def read_folder_problems(run: Path) -> list[FolderFinding]:
     """Read the folder problems that the supervisor has recorded in a host's `run` folder. Returns an empty list if it
     has written none."""
     with suppress(OSError, *UNDECODABLE):

@@ -28,7 +28,7 @@ from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
-from cluster.idle import allow_idling
+from cluster.idle import run_idle_tracker
 from cluster.log import get_logger
 from cluster.outside_proxy import set_proxy
 from cluster.process import initialize_node, notify_ready, use_single_malloc_arena
@@ -97,19 +97,19 @@ def main() -> int:
                 verify_database(config, node)
         else:
             use_single_malloc_arena()
-            return _serve(config, node)
+            return _run_member_with_read_only_fallback(config, node)
     except Exception as error:  # noqa: BLE001 - every error is turned into an exit code and a log line
         return _log_exit_reason(error, options.node, config)
     return RoleExit.DONE
 
 
-def _serve(config: Config, node: MemberConfig) -> int:
+def _run_member_with_read_only_fallback(config: Config, node: MemberConfig) -> int:
     """Run the member and return its exit code. If its drive rejects writes, fall back to serving only reads."""
     with contextlib.ExitStack() as held:
         try:
             with translate_disk_errors():
                 held.enter_context(repair_files_before_start(config, node))
-            return _check_crash_and_run(config, node)
+            return _check_last_crash_and_run_member(config, node)
         except Exception as error:
             damage = _describe_damage(error)
             if damage and _request_repair_on_restart(config, node, damage):
@@ -146,7 +146,7 @@ def _request_repair_on_restart(config: Config, node: MemberConfig, damage: str) 
     return restarts
 
 
-def _check_crash_and_run(config: Config, node: MemberConfig) -> int:
+def _check_last_crash_and_run_member(config: Config, node: MemberConfig) -> int:
     folder = config.path(node.directory)
     checking = [sys.executable, "-P", "-m", "metaraft", *sys.argv[1:], "--check"]
     advice = _restart_advice(node.name, config)
@@ -214,7 +214,7 @@ async def run(node: MemberConfig, config: Config) -> None:
                 listening = await nursery.start(member.run)
                 _log.info("ready", listen=str(listening), slot=node.slot, applied=member.store.applied)
                 notify_ready()
-                nursery.start_soon(allow_idling, config)
+                nursery.start_soon(run_idle_tracker, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)
                     break

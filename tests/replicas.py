@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, hash_blocks
 from chunkd.store.layout import DEFAULT_SPACE, Layout
-from chunkd.store.pack_format import MARKER, RECORD_HEADER_BYTES, MarkKind, decode_record_header
-from chunkd.store.pack_reader import pack_ids, read_marks
+from chunkd.store.pack_format import MARKER, RECORD_HEADER_BYTES, PackLogEntryKind, decode_record_header
+from chunkd.store.pack_reader import pack_ids, read_pack_log_entries
 from chunkd.store.store import Store
 from cluster.disk import Disk
 
@@ -22,7 +22,7 @@ OPEN_STORES: dict[Path, Store] = {}
 """The stores of the daemons in this process, by their folders."""
 
 _FILES = {"live": "space-1/??/*", "trashed": "trash/*/*"}
-_FATES = {"live": None, "trashed": MarkKind.TRASHED}
+_FATES = {"live": None, "trashed": PackLogEntryKind.TRASHED}
 
 
 class Place(NamedTuple):
@@ -150,7 +150,7 @@ def _records(disk: Path, state: str) -> dict[str, Place]:
 
 
 def _records_of_pack(layout: Layout, pack, state: str) -> Iterator[tuple[str, Place]]:
-    fates = {mark.record: mark.fate for mark in read_marks(Disk(), layout, pack)}
+    fates = {mark.record: mark.fate for mark in read_pack_log_entries(Disk(), layout, pack)}
     data = (path := layout.pack_path(pack)).read_bytes()
     for at in (marker.start() for marker in re.finditer(MARKER, data)):
         if (head := decode_record_header(pack, at, data[at : at + RECORD_HEADER_BYTES])) and fates.get(

@@ -19,7 +19,7 @@ from importlib import import_module
 import pytest
 import trio
 
-from chaos.sim.simulate_whole import Request, simulate
+from chaos.sim.simulate_whole import SeedRequest, simulate
 from tests.parts import SIM_SEED
 
 _requests = []
@@ -46,7 +46,7 @@ def pytest_pyfunc_call(pyfuncitem):
         return None
     first, test_id = os.environ[SIM_SEED], pyfuncitem.nodeid
     parameters = json.dumps(pyfuncitem.callspec.params if hasattr(pyfuncitem, "callspec") else {})
-    request = Request(
+    request = SeedRequest(
         int(first) + zlib.crc32(test_id.encode()),  # runs of equal seeds would wait for each other
         scenario=(f"{__name__}:run_on_host", pyfuncitem.module.__name__, pyfuncitem.originalname, parameters),
         trace=pyfuncitem.config.getoption("capture") == "no",

@@ -26,7 +26,7 @@ from random import SystemRandom
 
 from pytest import ExitCode  # noqa: PT013
 
-from chaos.sim.simulate_whole import Request, simulate
+from chaos.sim.simulate_whole import SeedRequest, simulate
 from tests.parts import SIM_SEED
 from tests.results import attempts_in, git, results_folder
 
@@ -56,7 +56,7 @@ class Soak:
     def search_seeds(self, first, jobs):
         """Runs in a thread that is left behind. The simulator ends its seed when this process ends."""
         try:
-            for request, result in simulate(map(Request, itertools.count(first)), jobs):
+            for request, result in simulate(map(SeedRequest, itertools.count(first)), jobs):
                 if self._left_s() <= 0:
                     return
                 self.counts["seeds of the whole product"] += 1
@@ -65,7 +65,7 @@ class Soak:
         except (RuntimeError, OSError) as error:
             time.sleep(1)  # Ctrl-C also ends the simulator, and may reach it first
             if self._left_s() > 0:
-                self._fail(str(error), f".venv/bin/{Request(first).command}")
+                self._fail(str(error), f".venv/bin/{SeedRequest(first).command}")
 
     def run_rounds(self, first, options):
         for seed in itertools.count(first):

@@ -15,12 +15,12 @@ from api.host.joining.exchange import InvitationServer, connect_to_invitation, f
 from api.host.joining.protocol import Acknowledged, JoinCompleted, JoinToken
 from api.migration.minio.takeover import steps as takeover
 from api.operator.metrics.siblings import SiblingMetrics
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.runtime.server import server as http_server
 from api.runtime.server.connection_limits import ClientGone, Connections
 from api.runtime.server.sockets import bind
 from cluster.config import UnixAddress
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import NodeIdentity, make_self_signed_certificate
 from cluster.installed import VersionReplaced
@@ -83,9 +83,11 @@ async def responses_to_two_requests(port):
 @pytest.mark.parametrize("kind", [KeyboardInterrupt, SystemExit, BrokenInvariant, DiskFailed, VersionReplaced])
 def test_what_must_end_the_process_passes_alone_and_in_a_group(kind):
     with logged(), pytest.raises(kind):
-        contain_error(kind())
+        log_or_reraise_connection_error(kind())
     with logged("connection_failed"), pytest.RaisesGroup(kind, flatten_subgroups=True):
-        contain_error(BaseExceptionGroup("", [KeyError(), BaseExceptionGroup("", [kind(), ValueError()])]))
+        log_or_reraise_connection_error(
+            BaseExceptionGroup("", [KeyError(), BaseExceptionGroup("", [kind(), ValueError()])])
+        )
 
 
 @BOTH
@@ -112,7 +114,7 @@ async def test_a_connection_that_fails_before_its_first_request_is_closed_alone(
 
 
 async def test_a_long_operation_that_fails_while_the_process_stops_does_not_fail_the_process():
-    responses, began = LongResponses("host"), trio.Event()
+    responses, began = SlowOperationResponder("host"), trio.Event()
     with logged("handler_failed"):
         async with trio.open_nursery() as nursery:
             await nursery.start(responses.run)

@@ -9,11 +9,11 @@ from cluster.text import human_bytes, plural
 
 def format_class_table(classes: Sequence[ClassFacts]) -> list[str]:
     """Return the lines of the storage class table: a heading, then one line for each class."""
-    rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_class_row, classes)]
+    rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_storage_class_row, classes)]
     return format_table(rows).splitlines()
 
 
-def _class_row(one: ClassFacts) -> tuple[str, ...]:
+def _storage_class_row(one: ClassFacts) -> tuple[str, ...]:
     lost = plural(one.survives_disks, "disk") + (" or a zone" if one.survives_zone else "")
     lost += ", but disks share drives" if one.shares_drives else ""
     return (

@@ -10,7 +10,7 @@ from typing import Any
 
 from api.cli.output import print_message
 from api.client import objects
-from api.client.encryption import named_key_headers
+from api.client.encryption import kms_or_sse_s3_headers
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
@@ -28,17 +28,17 @@ class EncryptionPreserver:
         self._bucket = bucket
         self._printed_warnings: set[str] = set()
 
-    def headers(self, source: Name | None = None) -> dict[str, str]:
+    def encryption_headers(self, source: Name | None = None) -> dict[str, str]:
         """Return the encryption headers to add for a copy or a new version of the object `source`. The result is empty
         if the command's options already specify a key."""
         asked = {name: value for name, value in self._client.encryption.items() if "copy-source" not in name}
-        if asked and asked != named_key_headers(None):
+        if asked and asked != kms_or_sse_s3_headers(None):
             return {}
         kept = None if source is None else self.encryption_to_request(source, self.fetch_metadata(source))
         if kept is not None:
-            return named_key_headers(kept.get("key"))
+            return kms_or_sse_s3_headers(kept.get("key"))
         if asked and self._bucket_default is not None and self._bucket_default.protection_level > 1:
-            return named_key_headers(self._bucket_default.key)
+            return kms_or_sse_s3_headers(self._bucket_default.key)
         return {}
 
     def fetch_metadata(self, name: Name) -> dict[str, Any]:

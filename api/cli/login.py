@@ -15,7 +15,13 @@ from api.cli.options import TEXT, json_option, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.client import profiles
 from api.client.ca_certificate import fetch_ca_certificate
-from api.client.endpoint import Access, profile_in_use, require_endpoints, validate_keys, with_environment_keys
+from api.client.endpoint import (
+    ConnectionSettings,
+    profile_in_use,
+    require_endpoints,
+    validate_keys,
+    with_environment_keys,
+)
 from api.client.http import Client
 from api.client.ports import find_port, read_ports
 from api.client.progress import escape_for_terminal
@@ -55,10 +61,14 @@ def login(
     first, *others = require_endpoints(url)
     if pin is not None and (ca or not first.startswith("https:")):
         raise click.UsageError("--pin needs a URL with https://, and excludes --ca")
-    name = name or profiles.name_from_option() or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
+    name = (
+        name
+        or profiles.profile_name_from_option()
+        or re.sub(r"[^a-z0-9.]+", "-", urlsplit(first).hostname or "").strip("-")
+    )
     file = profiles.profile_file(name)
     _confirm_plain_http([first, *others, *(require_endpoints(operator_endpoint) if operator_endpoint else ())], yes=yes)
-    access = Access(first, "", "", fallbacks=tuple(others), confirmed=False)
+    access = ConnectionSettings(first, "", "", fallbacks=tuple(others), confirmed=False)
     ca_pem = _choose_trusted_ca(access, pin, ca or os.environ.get("AWS_CA_BUNDLE"))
     with tempfile.NamedTemporaryFile(delete_on_close=False) as trusted:
         trusted.write(ca_pem)
@@ -89,7 +99,7 @@ def _confirm_plain_http(urls: list[str], *, yes: bool) -> None:
             confirm("nothing was sent; use https://", option="on a network that you trust, --yes")
 
 
-def _choose_trusted_ca(access: Access, pin: str | None, ca: str | None) -> bytes:
+def _choose_trusted_ca(access: ConnectionSettings, pin: str | None, ca: str | None) -> bytes:
     """Return the CA certificates to trust, as PEM. An empty result selects the system's trust store.
 
     Raises Refused if the cluster's CA does not match `pin` (WrongCertificate), or if the user does not accept the CA
@@ -117,7 +127,9 @@ def _choose_trusted_ca(access: Access, pin: str | None, ca: str | None) -> bytes
     return offer.certificate
 
 
-def _add_credentials(access: Access, access_key: str | None, secret_key_file: str | None) -> Access:
+def _add_credentials(
+    access: ConnectionSettings, access_key: str | None, secret_key_file: str | None
+) -> ConnectionSettings:
     """Return `access` with the credentials from the options, the environment or a prompt. Raises Refused (NoKeys) if
     none are available."""
     if not (access_key or secret_key_file) and any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"))):
@@ -133,7 +145,7 @@ def _add_credentials(access: Access, access_key: str | None, secret_key_file: st
     return validate_keys(replace(access, access_key=name.strip(), secret_key=secret.strip()), "the key")
 
 
-def _find_operator_endpoints(access: Access, given: str | None) -> tuple[str, ...]:
+def _find_operator_endpoints(access: ConnectionSettings, given: str | None) -> tuple[str, ...]:
     """Return the URLs of the operator port, or an empty tuple if the port was not found.
 
     Raises Refused (TwoClusters) if `given` belongs to another cluster, and Unavailable if a port does not respond.

@@ -23,17 +23,17 @@ def add_host_hint(refusal: Refused, words: Sequence[str]) -> Refused:
     except TrilithError:
         return refusal
     if own := [one for one in hosts if not {*one.members, *one.disks, *one.services}.isdisjoint(words)]:
-        where = _format_hosts(own)
+        where = _format_hosts_with_folders(own)
     elif len(hosts) == 1:
-        where = _format_hosts(hosts)
+        where = _format_hosts_with_folders(hosts)
     elif words[0] in _HOST_LOCAL_COMMANDS:
-        where = f"the affected host, one of: {_format_hosts(hosts)}"
+        where = f"the affected host, one of: {_format_hosts_with_folders(hosts)}"
     else:
-        where = f"any of {_format_hosts([one for one in hosts if one.state != 'down'])}"
+        where = f"any of {_format_hosts_with_folders([one for one in hosts if one.state != 'down'])}"
     return Refused(refusal.code, f"{refusal.message}. Run it on {where}") if hosts else refusal
 
 
-def _format_hosts(hosts: Sequence[HostFacts]) -> str:
+def _format_hosts_with_folders(hosts: Sequence[HostFacts]) -> str:
     return ", ".join(
         (one.name or "the cluster's only host") + (f" (--dir {shlex.quote(one.folder)})" if one.folder else "")
         for one in hosts

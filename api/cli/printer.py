@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from api.cli.options import json_option
 from api.cli.output import confirm, print_json, print_message
 from api.client.progress import escape_for_terminal
-from api.operator.admin.action import Observer, Plan
+from api.operator.admin.action import ActionObserver, Plan
 from api.operator.admin.schema import DiskOutcome
 
 
-class Printer(Observer):
+class Printer(ActionObserver):
     """Prints the output of an admin action line by line. With `as_json`, the output is only collected in `outcome`.
     With `yes`, confirmation prompts are skipped."""
 

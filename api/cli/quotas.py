@@ -32,7 +32,7 @@ class _LimitType(click.ParamType[int]):
 
 
 def quota_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options --quota and --quota-objects to a command. The command passes them to `quota_body`."""
+    """Add the options --quota and --quota-objects to a command. The command passes them to `quota_request_fields`."""
     size = click.option("--quota", type=_LimitType(SizeType()), help="Maximum total size, such as 500GiB, or none.")
     count = click.option(
         "--quota-objects", type=_LimitType(click.INT), help="Maximum number of objects, counting all versions, or none."
@@ -40,7 +40,7 @@ def quota_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return size(count(function))
 
 
-def quota_body(quota: int | None, quota_objects: int | None) -> dict[str, int | None]:
+def quota_request_fields(quota: int | None, quota_objects: int | None) -> dict[str, int | None]:
     """Return the request fields that change a quota. The result is empty if no option was given."""
     given = {"bytes_max": quota, "objects_max": quota_objects}
     return {name: value or None for name, value in given.items() if value is not None}
@@ -65,7 +65,7 @@ def describe_quota(quota: QuotaEntry) -> str:
 
 def rate_limit_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --limit-requests and --limit-bytes to a command. The command passes them to
-    `rate_limits_body`."""
+    `rate_limit_request_fields`."""
     number = _LimitType(click.INT, "a rate limit must be above 0")
     amount = _LimitType(SizeType(), f"a rate limit must be at least {human_bytes(RATE_BYTES_MIN)}", RATE_BYTES_MIN)
     requests = click.option("--limit-requests", type=number, help="Maximum requests per second, or none.")
@@ -73,7 +73,7 @@ def rate_limit_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return requests(size(function))
 
 
-def rate_limits_body(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
+def rate_limit_request_fields(limit_requests: int | None, limit_bytes: int | None) -> dict[str, int | None]:
     """Return the request fields that change rate limits. The result is empty if no option was given."""
     given = {"requests_per_s": limit_requests, "bytes_per_s": limit_bytes}
     return {name: value or None for name, value in given.items() if value is not None}

@@ -4,14 +4,14 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.operator.schema import LateFailure
 from cluster.errors import OutcomeUnknown, Unavailable, WireError, from_wire
 
 
 def post_long_running[T](
-    access: Access,
+    access: ConnectionSettings,
     path: str,
     body: msgspec.Struct,
     shape: type[T],

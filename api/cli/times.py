@@ -34,7 +34,7 @@ _LOCAL_DATE = re.compile(r"[0-9]{1,2}[./][0-9]{1,2}[./][0-9]{2,4}\b.*")
 _CHARS_MAX = 100
 
 
-def read_time(typed: str, *, allows_date_only: bool = False) -> int | None:
+def parse_time_and_print_interpretation(typed: str, *, allows_date_only: bool = False) -> int | None:
     """Parse a time relative to this machine's clock; see `parse_time`. Unless the time was written in UTC, print how it
     was interpreted to standard error."""
     time_ms = parse_time(typed, datetime.now(UTC).timestamp(), allows_date_only=allows_date_only)
@@ -43,11 +43,11 @@ def read_time(typed: str, *, allows_date_only: bool = False) -> int | None:
     return time_ms
 
 
-def read_future_time(option: str, typed: str) -> int:
+def parse_future_time_option(option: str, typed: str) -> int:
     """Parse the value of an option that specifies a future time. The value must begin with a date, because `2h` would
     mean two hours ago."""
     time_ms = (
-        read_time(typed, allows_date_only=True)
+        parse_time_and_print_interpretation(typed, allows_date_only=True)
         if re.match(r"\s*[0-9]{4}-?[0-9]{2}-?[0-9]{2}(?![0-9])", typed)
         else None
     )

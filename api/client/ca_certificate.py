@@ -5,7 +5,7 @@ import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, unverified_context
 from cluster.errors import Refused
 from cluster.local.public import CA_URL_PATH, key_pin_of
@@ -14,7 +14,7 @@ _CA_BYTES_MAX = 64 * 1024
 
 
 @dataclass(frozen=True)
-class OfferedCa:
+class OfferedCaCertificate:
     """A CA certificate (PEM) that a server offered, with its `pin` (a hash of the public key). The certificate is
     authentic if `pin` equals the pin that a host of the cluster prints."""
 
@@ -22,18 +22,18 @@ class OfferedCa:
     pin: str
 
 
-def fetch_ca_certificate(endpoints: Sequence[str]) -> OfferedCa | None:
+def fetch_ca_certificate(endpoints: Sequence[str]) -> OfferedCaCertificate | None:
     """Download the CA certificate that the server offers, without verifying the server, or return None if it has none.
 
     Raises Unavailable if the server cannot be reached.
     """
-    with _UnverifiedClient(Access(endpoints[0], "", "", fallbacks=tuple(endpoints[1:]))) as client:
+    with _UnverifiedClient(ConnectionSettings(endpoints[0], "", "", fallbacks=tuple(endpoints[1:]))) as client:
         try:
             response = client.call("GET", CA_URL_PATH, presigned=True)
         except Refused:
             return None
         response.body_bytes_max = _CA_BYTES_MAX
-        return OfferedCa(response.body(), key_pin_of(client.certificate))
+        return OfferedCaCertificate(response.body(), key_pin_of(client.certificate))
 
 
 class _UnverifiedClient(Client):

@@ -17,7 +17,7 @@ _SOURCE_SSE = "x-amz-copy-source-server-side-encryption"
 _KEY_BYTES = 32
 
 
-def named_key_headers(name: str | None) -> dict[str, str]:
+def kms_or_sse_s3_headers(name: str | None) -> dict[str, str]:
     """Return the headers for SSE-KMS with the named key, or for SSE-S3 if `name` is None."""
     return {_SSE: "AES256"} if name is None else {_SSE: "aws:kms", f"{_SSE}-aws-kms-key-id": name}
 

@@ -39,7 +39,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
-from cluster.work_folder import active_folder, host_file_names, is_work_folder, persistent_folder_of
+from cluster.work_folder import host_file_names, is_work_folder, persistent_folder_of, work_folder_if_running
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -54,7 +54,7 @@ _KEY_ADVICE = (
 
 
 @dataclass(frozen=True)
-class Access:
+class ConnectionSettings:
     """The connection settings of a client: an endpoint and its keys.
 
     `ca_file` replaces the system's CA certificates for HTTPS. `certificate` (DER) is the certificate of a local
@@ -95,7 +95,7 @@ def cluster_directory(option: str | None) -> Path:
 
     Raises Refused (NeedsShell) if the user has selected a profile, and Refused (NeedsLinux) on other systems.
     """
-    if name := profiles.name_from_option() if option else profiles.requested_name():
+    if name := profiles.profile_name_from_option() if option else profiles.requested_name():
         raise _needs_shell_error(name)
     require_linux()
     return cluster_folder(Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY))
@@ -114,14 +114,14 @@ def existing_cluster_directory(option: str | None) -> Path:
     # Cache the chosen folder, because the command may switch to another Unix user, for whom the choice could differ.
     chosen = context.meta.setdefault("folders", {}) if context else {}
     chosen[option] = chosen.get(option) or _choose_directory(option)
-    folder = active_folder(chosen[option])
-    _require_access(folder)
+    folder = work_folder_if_running(chosen[option])
+    _require_cluster_files_readable(folder)
     if is_work_folder(folder) and context is not None:
-        context.call_on_close(partial(_wait_for_changes_stored, folder, _host_file_versions(folder)))
+        context.call_on_close(partial(_wait_until_host_files_saved, folder, _host_file_versions(folder)))
     return folder
 
 
-def _require_access(folder: Path) -> None:
+def _require_cluster_files_readable(folder: Path) -> None:
     try:
         for name in (FILE_NAME, Identity().credentials):
             (folder / name).open("rb").close()
@@ -140,17 +140,19 @@ def _host_file_versions(folder: Path) -> list[tuple[int, int] | None]:
     return [file_version(folder / name) for name in host_file_names(folder)]
 
 
-def _wait_for_changes_stored(folder: Path, before: object) -> None:
+def _wait_until_host_files_saved(folder: Path, before: object) -> None:
     if (
         _host_file_versions(folder) != before
         and folder.exists()
         and not isinstance(sys.exception(), TrilithError | OSError)
     ):
-        from cluster.local.supervisor import wait_until_stored  # imported lazily: slow to import, and seldom needed
+        from cluster.local.supervisor import (
+            wait_until_saved_to_drives,  # imported lazily: slow to import, and seldom needed
+        )
 
         # Do not wait if another Unix user owns the folder: this command cannot have made the changes.
         if folder.stat().st_uid == os.geteuid():
-            wait_until_stored(folder)
+            wait_until_saved_to_drives(folder)
 
 
 def _choose_directory(option: str | None) -> Path:
@@ -178,7 +180,7 @@ def _is_running(folder: Path) -> bool:
     from cluster.process import read_pid
 
     try:
-        return read_pid(active_folder(folder) / RUN_NAME / PID_FILE) is not None
+        return read_pid(work_folder_if_running(folder) / RUN_NAME / PID_FILE) is not None
     except (OSError, Refused):
         return True
 
@@ -207,7 +209,7 @@ def print_once(text: str) -> None:
         click.echo(text, err=True)
 
 
-def find_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
+def find_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> ConnectionSettings:
     """Return the endpoint and keys that a command should use.
 
     This sends no request, so a URL stays as it was given; `api.client.ports` derives the operator port from it. Raises
@@ -225,7 +227,7 @@ def find_access(directory: str | None, endpoint: str | None, *, operator: bool =
     except Unavailable as error:
         with suppress(Refused, OSError):
             refuse_unfinished_takeover(load(folder / FILE_NAME))
-        if error.code == "NotRunning" and (advice := _advice_while_supervised(folder)):
+        if error.code == "NotRunning" and (advice := _advice_if_supervisor_running(folder)):
             raise Unavailable(
                 error.code, f"no cluster is ready in {persistent_folder_of(str(folder))}; {advice}"
             ) from None
@@ -244,11 +246,13 @@ def find_access(directory: str | None, endpoint: str | None, *, operator: bool =
     return replace(access, directory=folder, is_internal=False)
 
 
-def find_remote_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access | None:
+def find_remote_access(
+    directory: str | None, endpoint: str | None, *, operator: bool = False
+) -> ConnectionSettings | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
-    if (context := click.get_current_context(silent=True)) and isinstance(context.obj, Access):
+    if (context := click.get_current_context(silent=True)) and isinstance(context.obj, ConnectionSettings):
         return context.obj  # the endpoint and keys of an `mc` alias, set by the `mc` emulation
-    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.name_from_option() or None}
+    options = {"--dir": directory, "--endpoint": endpoint, "--profile": profiles.profile_name_from_option() or None}
     if len(given := [name for name, value in options.items() if value is not None]) > 1:
         raise Refused("TwoClusters", f"{' and '.join(given)} each select a cluster; give only one of them")
     if directory:
@@ -271,7 +275,7 @@ def profile_in_use() -> str:
     return name if name and not _endpoint_from_environment()[0] else ""
 
 
-def _access_from_profile(name: str, *, operator: bool) -> Access:
+def _access_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
     profile = profiles.read(name)
     if not profiles.requested_name():
         if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
@@ -280,16 +284,20 @@ def _access_from_profile(name: str, *, operator: bool) -> Access:
             print_once(f"using the profile {name} (use --profile or --dir to select another cluster)")
     first, *others = require_endpoints(",".join((operator and profile.operator_endpoints) or profile.endpoints))
     ca_file = str(profiles.ca_file(name)) if profile.has_authority else None
-    access = Access(first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token)
+    access = ConnectionSettings(
+        first, profile.access_key, profile.secret_key, ca_file, session_token=profile.session_token
+    )
     return validate_keys(replace(access, fallbacks=tuple(others)), f"the profile {name}")
 
 
-def how_to_start(folder: Path) -> str:
+def advice_for_unresponsive_cluster(folder: Path) -> str:
     """Return advice for the case that the API of the cluster in `folder` does not respond."""
-    return _advice_while_supervised(folder) or f"{start_command(Path(persistent_folder_of(str(folder))))} starts it"
+    return (
+        _advice_if_supervisor_running(folder) or f"{start_command(Path(persistent_folder_of(str(folder))))} starts it"
+    )
 
 
-def _advice_while_supervised(folder: Path) -> str | None:
+def _advice_if_supervisor_running(folder: Path) -> str | None:
     """Return advice if a supervisor is running in `folder`, where `trilith up` would be refused. Otherwise None."""
     if not (folder / FILE_NAME).exists():
         return None
@@ -344,7 +352,7 @@ def _host_and_port(url: str) -> tuple[str | None, int]:
     return parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
 
 
-def local_root_access(config: Config, endpoint: str) -> Access:
+def local_root_access(config: Config, endpoint: str) -> ConnectionSettings:
     """Return the settings for connecting to a cluster on this machine with the root key.
 
     Raises Refused (NoKeys) if the root key is unusable, and Refused (BadCertificate) if the TLS certificate is.
@@ -362,7 +370,8 @@ def local_root_access(config: Config, endpoint: str) -> Access:
         except (OSError, ValueError) as error:
             raise Refused("BadCertificate", f"{file} does not contain a certificate: {error}") from error
     return validate_keys(
-        Access(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True), "the root key"
+        ConnectionSettings(endpoint, keys.access_key, keys.secret_key, certificate=certificate, is_internal=True),
+        "the root key",
     )
 
 
@@ -389,7 +398,7 @@ def require_endpoints(text: str) -> list[str]:
     return endpoints
 
 
-def with_environment_keys(endpoint: str, source: str) -> Access:
+def with_environment_keys(endpoint: str, source: str) -> ConnectionSettings:
     """Return the settings for one or several endpoints, with the keys from the environment.
 
     `source` says where the endpoint came from, for messages. An AWS profile is used only if AWS_PROFILE selects it,
@@ -413,7 +422,7 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
     token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
     if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
         token = ""  # the session token in the environment belongs to other credentials, so ignore it
-    access = Access(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
+    access = ConnectionSettings(endpoint, access_key, secret_key, ca_file, session_token=token, fallbacks=(*fallbacks,))
     return validate_keys(access, " or ".join(_KEY_VARIABLES))
 
 
@@ -448,7 +457,7 @@ def _read_aws_profile() -> dict[str, str]:
     return found
 
 
-def validate_keys(access: Access, source: str) -> Access:
+def validate_keys(access: ConnectionSettings, source: str) -> ConnectionSettings:
     """Check that the keys can be sent in a request, and return `access`.
 
     Raises Refused (NoKeys) otherwise, with their `source` in the message.

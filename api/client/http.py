@@ -26,8 +26,8 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from api.client.endpoint import Access, how_to_start
-from api.client.failover import Server, connect_any, record_failure, set_send_timeout
+from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
+from api.client.failover import Server, connect_to_first_available, record_failure, set_send_timeout
 from api.client.signing import Signer
 from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
@@ -124,7 +124,7 @@ class Client:
 
     def __init__(
         self,
-        access: Access,
+        access: ConnectionSettings,
         *,
         timeout_s: float = _TIMEOUT_S,
         attempts: int = ATTEMPTS,
@@ -207,13 +207,13 @@ class Client:
         `idempotent=False` for a route that ignores the Idempotency-Key: its request is then retried only if it
         certainly had no effect.
         """
-        sent = self._headers_for(method, headers or {}, presigned=presigned)
+        sent = self._common_request_headers(method, headers or {}, presigned=presigned)
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in itertools.count(1):
             waits_indefinitely = body is not None and not (repeatable and attempt == 1 < self._attempts)
             try:
-                return self._send_with_adaptation(
+                return self._send_and_retry_authentication(
                     partial(
                         self._send_once,
                         method,
@@ -258,7 +258,7 @@ class Client:
         with suppress_refused("AccessDenied"):
             self.call("GET", "/buckets", query={"limit": "1"}).body()
 
-    def _send_with_adaptation(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
+    def _send_and_retry_authentication(self, send: Callable[[], Response], *, may_resend: bool) -> Response:
         """Send a request, and send it again if the server needs another form of authentication."""
         for _ in range(_ADAPTATIONS_MAX * may_resend):
             with contextlib.suppress(_SignerAdapted):
@@ -268,7 +268,7 @@ class Client:
         except _SignerAdapted as adapted:
             raise adapted.args[0] from None
 
-    def _headers_for(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
+    def _common_request_headers(self, method: str, given: dict[str, str], *, presigned: bool) -> dict[str, str]:
         """Return the headers that are the same in all attempts of a request."""
         sent = {**self.encryption, **self.storage_class, **given}
         _refuse_bad_headers(sent)
@@ -297,7 +297,7 @@ class Client:
         """The value of the Host header."""
         return _host_header(self.endpoint)
 
-    def _scheme_advice(self) -> str:
+    def _https_hint(self) -> str:
         """Return a hint to try https:// for a remote http:// endpoint. A TLS port drops plain requests without a
         response."""
         if urlsplit(self.endpoint).scheme != "http" or is_loopback(_host_and_port(self.endpoint)[0]):
@@ -331,7 +331,7 @@ class Client:
                 connection.putheader(name, value)
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
-            way_out = f"; {how_to_start(folder)}" if (folder := self._access.directory) else ""
+            way_out = f"; {advice_for_unresponsive_cluster(folder)}" if (folder := self._access.directory) else ""
             through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
             message = f"{', '.join(self._access.endpoints)} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error
@@ -349,7 +349,7 @@ class Client:
         try:
             received = connection.getresponse()
         except (OSError, http.client.HTTPException) as error:
-            message = f"the connection was lost before the response: {lost or error!r}{self._scheme_advice()}"
+            message = f"the connection was lost before the response: {lost or error!r}{self._https_hint()}"
             # The request had no effect: reads change nothing, and an incomplete body is never stored.
             if method in ("GET", "HEAD") or not is_body_complete:
                 raise Unavailable("ConnectionLost", message) from error
@@ -360,7 +360,9 @@ class Client:
             # The connection cannot be reused, because either side may have unread bytes.
             if body is not None or not received.isclosed():
                 self.close()
-            if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt(self.endpoint, response.headers):
+            if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt_to_refusal(
+                self.endpoint, response.headers
+            ):
                 raise _SignerAdapted(refusal)
             raise refusal
         return response
@@ -425,7 +427,7 @@ class Client:
         named = [Server(url, *(proxy or _host_and_port(url))) for url in self._access.endpoints]
         self._connection = connection = http.client.HTTPConnection("")
         connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
-        self._server, connection.sock = connect_any(named, self._connect, self._timeout_s)
+        self._server, connection.sock = connect_to_first_available(named, self._connect, self._timeout_s)
         self.endpoint = self._server.endpoint
         if self._connection is not connection:
             connection.close()
@@ -545,7 +547,7 @@ def _send_body(
             raise Refused("CannotRead", f"the source of the upload cannot be read: {error}") from error
         if not piece:
             break
-        if _has_response(connection):
+        if _has_early_response(connection):
             return False
         send(piece if encryptor is None else encryptor.update(piece))
         left = None if left is None else left - len(piece)
@@ -558,7 +560,7 @@ def _send_body(
     return True
 
 
-def _has_response(connection: http.client.HTTPConnection) -> bool:
+def _has_early_response(connection: http.client.HTTPConnection) -> bool:
     """Return whether the server has already responded. Always False with TLS, where data may be a session ticket."""
     if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
         return False

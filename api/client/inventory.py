@@ -26,7 +26,9 @@ def find_inventory(client: Client, bucket: str, name: str) -> InventoryEntry:
     return decode(client.call("GET", inventory_path(bucket, name)), InventoryEntry)
 
 
-def make_report(client: Client, bucket: str, name: str, on_progress: Callable[[InventoryEntry], None]) -> ReportEntry:
+def run_inventory_report(
+    client: Client, bucket: str, name: str, on_progress: Callable[[InventoryEntry], None]
+) -> ReportEntry:
     """Start an inventory report, wait for it, and return it. `on_progress` is called with each progress update.
 
     A report that is already running reflects an older state, so this first waits for that report to finish. Raises

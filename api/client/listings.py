@@ -60,13 +60,13 @@ def list_uploads(client: Client, name: Name) -> Iterator[UploadEntry]:
         yield from page.uploads
 
 
-class Paged(Protocol):
+class ListingPage(Protocol):
     """Any page of a listing. `cursor` leads to the next page, and is None on the last page."""
 
     cursor: str | None
 
 
-def iter_pages[P: Paged](
+def iter_pages[P: ListingPage](
     client: Client, path: str, shape: type[P], query: dict[str, str], headers: dict[str, str] | None = None
 ) -> Iterator[P]:
     """Yield all pages of a listing, following the cursor. Empty query parameters are omitted."""

@@ -16,7 +16,7 @@ import msgspec
 
 from api.client import objects, resume_state
 from api.client.encryption import without_customer_key
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, iter_pages
 from api.client.names import Name
@@ -51,7 +51,7 @@ class UploadOptions:
 
 
 def put_file(
-    access: Access,
+    access: ConnectionSettings,
     client: Client,
     file: Path,
     target: Name,
@@ -63,21 +63,21 @@ def put_file(
     """Upload a file: in parts if it is larger than LARGE_BYTES, and otherwise with a single request."""
     if file.is_file() and file.stat().st_size > LARGE_BYTES:
         stored = put_parts(access, file, target, meter, headers, options, notify)
-        if stored["resumed_parts"] and _is_unreadable(access, target):
+        if stored["resumed_parts"] and _is_stored_object_unreadable(access, target):
             notify(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
             return put_parts(access, file, target, meter, headers, options, notify)
         return stored
     return objects.put_file(client, file, target, meter, headers)
 
 
-def _is_unreadable(access: Access, target: Name) -> bool:
+def _is_stored_object_unreadable(access: ConnectionSettings, target: Name) -> bool:
     with Client(access) as client, contextlib.suppress(Refused):  # the user may be allowed to write but not to read
         return "unreadable" in objects.stat(client, target, checked=True)
     return False
 
 
 def put_parts(
-    access: Access,
+    access: ConnectionSettings,
     file: Path,
     target: Name,
     meter: ProgressMeter,
@@ -93,7 +93,7 @@ def put_parts(
     """
     with (
         file.open("rb") as opened,
-        _open_state(access.endpoint, target, file, notify) as resume_file,
+        _try_open_resume_file(access.endpoint, target, file, notify) as resume_file,
         Client(access, attempts=ATTEMPTS) as client,
     ):
         resumes = options.resume and resume_file is not None
@@ -137,7 +137,9 @@ def put_parts(
 
 
 @contextlib.contextmanager
-def _open_state(endpoint: str, target: Name, file: Path, notify: Callable[[str], None]) -> Iterator[ResumeFile | None]:
+def _try_open_resume_file(
+    endpoint: str, target: Name, file: Path, notify: Callable[[str], None]
+) -> Iterator[ResumeFile | None]:
     """Open the file that stores the upload's resume state. Yields None if that file cannot be created."""
     with contextlib.ExitStack() as stack:
         try:

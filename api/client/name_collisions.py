@@ -22,7 +22,7 @@ class NameCollisionGuard:
         self._listed: dict[str, set[str]] = {}
         self._claimed: dict[str, str] = {}
 
-    def claim(self, file: Path) -> None:
+    def reserve_path(self, file: Path) -> None:
         """Reserve a path for a download.
 
         Raises Refused (UnsafeKey) if the file, or a folder above it, already exists under another spelling.

@@ -81,7 +81,7 @@ def relative_key(prefix: str, key: str) -> str:
     return key[prefix.rfind("/") + 1 :]
 
 
-def with_slashes(path: str) -> str:
+def with_forward_slashes(path: str) -> str:
     """Return a local path with `/` as its separator. On Windows, a drive letter becomes the first component."""
     if sys.platform == "win32":
         return re.sub(r"^([A-Za-z]:)", r"/\1/", path).replace("\\", "/")
@@ -94,10 +94,10 @@ def is_local_path(text: str) -> bool:
     Examples are `/a` and `./a`, and on Windows `C:a` or a backslash where the bucket would be.
     """
     first = text.partition("/")[0]
-    return text.startswith("/") or first in (".", "..") or with_slashes(first) != first
+    return text.startswith("/") or first in (".", "..") or with_forward_slashes(first) != first
 
 
-def is_file_name(name: str) -> bool:
+def is_valid_file_name(name: str) -> bool:
     """Return whether the text is a valid name for an ordinary file on this system, without being reinterpreted."""
     if sys.platform == "win32" and ("\\" in name or ":" in name or ntpath.isreserved(name)):
         return False
@@ -111,7 +111,7 @@ def local_file_for_key(folder: Path, key: str, prefix: str, folders: Container[P
     `folders` that other keys need, such as `a` next to `a/b`.
     """
     parts = relative_key(prefix, key).split("/")
-    if not all(map(is_file_name, parts)):
+    if not all(map(is_valid_file_name, parts)):
         raise Refused(
             "UnsafeKey",
             f"key {key!r} cannot be a file below {folder}; download it separately: trilith get BUCKET/KEY FILE",

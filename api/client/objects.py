@@ -33,12 +33,12 @@ def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, hea
         raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
     with file.open("rb") as opened:
         size = os.fstat(opened.fileno()).st_size
-        sources: list[_MeteredSource] = []
+        sources: list[_HashingProgressReader] = []
 
-        def source() -> "_MeteredSource":
+        def source() -> "_HashingProgressReader":
             opened.seek(0)
             meter.start(target.key, size)
-            sources[:] = [_MeteredSource(opened.read, meter)]
+            sources[:] = [_HashingProgressReader(opened.read, meter)]
             return sources[0]
 
         sent = {"Content-Type": content_type(file.name), **headers}
@@ -67,20 +67,20 @@ def put_stream(client: Client, target: Name, meter: ProgressMeter, headers: dict
     client.calibrate_signer()
     meter.start(target.key, None)
     # Use read1, which does not wait until a slow pipe has filled the buffer.
-    source = _MeteredSource(cast(BufferedReader, sys.stdin.buffer).read1, meter)
+    source = _HashingProgressReader(cast(BufferedReader, sys.stdin.buffer).read1, meter)
     sent = {"Content-Type": "application/octet-stream", **headers}
     response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
     return _verify_upload(decode(response, dict[str, Any]), source, target)
 
 
-def _verify_upload(stored: dict[str, Any], sent: "_MeteredSource", target: Name) -> dict[str, Any]:
+def _verify_upload(stored: dict[str, Any], sent: "_HashingProgressReader", target: Name) -> dict[str, Any]:
     """Check the stored object's SHA-256 against the bytes sent, and return `stored`. Raises Corrupt (BadDigest)."""
     if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
         raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")
     return stored
 
 
-class _MeteredSource:
+class _HashingProgressReader:
     """An upload source that hashes the bytes read and reports them to a progress meter."""
 
     def __init__(self, read: Callable[[int], bytes], meter: ProgressMeter) -> None:

@@ -13,7 +13,7 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import PIECE_BYTES, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import part_path
@@ -94,7 +94,7 @@ class PartUploader:
     valid after a failure.
     """
 
-    def __init__(self, access: Access, descriptor: int, upload: Upload, meter: ProgressMeter) -> None:
+    def __init__(self, access: ConnectionSettings, descriptor: int, upload: Upload, meter: ProgressMeter) -> None:
         self._access = access
         self._descriptor = descriptor
         self._upload = upload

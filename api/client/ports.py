@@ -7,7 +7,7 @@ the cluster reports. A port is therefore used only after it has identified itsel
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from api.client.endpoint import Access, find_access, find_remote_access
+from api.client.endpoint import ConnectionSettings, find_access, find_remote_access
 from api.client.http import ATTEMPTS, Client, decode, http_status_of
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
@@ -25,7 +25,7 @@ _ADVICE = {
 }
 
 
-def find_operator_access(directory: str | None, endpoint: str | None) -> Access:
+def find_operator_access(directory: str | None, endpoint: str | None) -> ConnectionSettings:
     """Return the connection settings for the operator port, given a command's `--dir` and `--endpoint`.
 
     Raises the errors of `find_access` and `find_port`.
@@ -33,13 +33,13 @@ def find_operator_access(directory: str | None, endpoint: str | None) -> Access:
     return find_remote_operator_access(directory, endpoint) or find_access(directory, None, operator=True)
 
 
-def find_remote_operator_access(directory: str | None, endpoint: str | None) -> Access | None:
+def find_remote_operator_access(directory: str | None, endpoint: str | None) -> ConnectionSettings | None:
     """Return the connection settings for a remote operator port, or None if the command should use a local folder."""
     remote = find_remote_access(directory, endpoint, operator=True)
     return None if remote is None else find_port(remote, "operator")
 
 
-def find_port(access: Access, wanted: PortName) -> Access:
+def find_port(access: ConnectionSettings, wanted: PortName) -> ConnectionSettings:
     """Return the connection settings for the `wanted` port of the cluster that `access` reaches.
 
     A server that does not report its ports, such as an earlier release, is assumed to be the wanted port. Raises
@@ -64,7 +64,7 @@ def find_port(access: Access, wanted: PortName) -> Access:
     raise Unavailable("PortClosed", f"the {wanted} port is not open to this machine ({reason}). {_ADVICE[wanted]}")
 
 
-def read_ports(access: Access, attempts: int = ATTEMPTS) -> PortsDocument | None:
+def read_ports(access: ConnectionSettings, attempts: int = ATTEMPTS) -> PortsDocument | None:
     """Fetch the document in which a server describes its ports, or return None if it has none.
 
     Raises Unavailable if the server cannot be reached.

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.protocols.s3.auth.signer import presign
 from cluster.errors import Refused
@@ -12,7 +12,7 @@ _DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
 def presigned_link(
-    access: Access,
+    access: ConnectionSettings,
     method: str,
     name: Name,
     expires_s: int,

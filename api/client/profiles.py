@@ -13,7 +13,7 @@ from typing import Annotated
 import click
 import msgspec
 
-from api.client.names import is_file_name
+from api.client.names import is_valid_file_name
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.text import decode_json
@@ -44,7 +44,7 @@ def profile_names() -> list[str]:
     return sorted(file.stem for file in _profiles_folder().glob("*.json") if _NAME.fullmatch(file.stem))
 
 
-def name_from_option() -> str:
+def profile_name_from_option() -> str:
     """Return the profile name given with `trilith --profile NAME`, or the empty string."""
     context = click.get_current_context(silent=True)
     return "" if context is None else context.find_root().params.get("profile") or ""
@@ -52,7 +52,7 @@ def name_from_option() -> str:
 
 def requested_name() -> str:
     """Return the profile name that --profile or TRILITH_PROFILE selects, or the empty string."""
-    return name_from_option() or os.environ.get("TRILITH_PROFILE", "")
+    return profile_name_from_option() or os.environ.get("TRILITH_PROFILE", "")
 
 
 def default_name() -> str:
@@ -112,7 +112,7 @@ def profile_file(name: str) -> Path:
             "BadName", f"{name!r} is not a valid profile name; use letters, digits, dots, hyphens and underscores"
         )
     file = _profiles_folder() / f"{name}.json"
-    if not is_file_name(file.name) or (file.exists() and name not in profile_names()):
+    if not is_valid_file_name(file.name) or (file.exists() and name not in profile_names()):
         raise Refused(
             "BadName", f"this system treats {name!r} as the name of a device or of another profile; use another name"
         )

@@ -14,7 +14,7 @@ from email.message import Message
 from typing import Any, override
 from urllib.parse import quote, unquote, urlencode
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, Response
 from api.protocols.s3.auth.signer import DEFAULT_REGION, sign_headers
 from api.protocols.s3.protocol import xml
@@ -39,7 +39,7 @@ class S3Client(Client):
     server = ""
     """The Server header of the last successful response."""
 
-    def __init__(self, access: Access, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
+    def __init__(self, access: ConnectionSettings, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
         super().__init__(access)
         self._region = region
         self._service = service
@@ -142,7 +142,7 @@ def s3_path(bucket: str, key: str = "") -> str:
     return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe='/')}" if key else "")
 
 
-def forwarded_header(name: str, value: str) -> tuple[str, str]:
+def encode_header_for_forwarding(name: str, value: str) -> tuple[str, str]:
     """Convert a response header so that `S3Client` can send it in a request. A value in UTF-8 keeps its bytes, and any
     other value is read as Latin-1."""
     with contextlib.suppress(UnicodeDecodeError):

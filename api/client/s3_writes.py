@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.protocols.s3.formats.locks import BYPASS, HOLD, MODE, UNTIL, write_legal_hold, write_retention
-from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_originals_unsupported
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_version_ids_cannot_be_kept
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -31,7 +31,7 @@ def why_original_headers_unsupported(client: S3Client, bucket: str) -> str:
 
     Returns the empty string if it accepts them.
     """
-    return why_originals_unsupported(
+    return why_version_ids_cannot_be_kept(
         client.call_for_headers("HEAD", s3_path(bucket), headers={KEEPS_ORIGINALS: "?"}).get(KEEPS_ORIGINALS)
     )
 
@@ -97,7 +97,7 @@ def md5_header(md5: bytes) -> dict[str, str]:
     return {"content-md5": b64encode(md5).decode()}
 
 
-def put_document(
+def put_object_subresource(
     client: S3Client, path: str, query: dict[str, str], document: bytes, extra_headers: Mapping[str, str] = {}
 ) -> None:
     """PUT the XML document of an object's tags, retention or legal hold, whichever `query` selects.
@@ -149,7 +149,9 @@ def strengthen_lock(
         new = Retention(old.mode if old.mode == "COMPLIANCE" else new.mode, max(old.until_ms, new.until_ms))
     changes_hold = wanted.hold not in (None, bool(current.hold))
     if changes_hold and wanted.hold:
-        put_document(client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=True), extra_headers)
+        put_object_subresource(
+            client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=True), extra_headers
+        )
     if new is not None and new != old:
         # Send the bypass header only for a change from GOVERNANCE to COMPLIANCE. For other changes, it could shorten a
         # retention that this key may not read.
@@ -160,7 +162,7 @@ def strengthen_lock(
             and current_retention.mode == "GOVERNANCE" != new.mode
         )
         try:
-            put_document(
+            put_object_subresource(
                 client,
                 path,
                 version_query | {"retention": ""},
@@ -175,5 +177,7 @@ def strengthen_lock(
             )
             raise Refused(error.code, f"{need}: {error.message}", detail=error.detail) from error
     if changes_hold and not wanted.hold:
-        put_document(client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=False), extra_headers)
+        put_object_subresource(
+            client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=False), extra_headers
+        )
     return changes_hold or new not in (None, old)

@@ -9,7 +9,7 @@ import secrets
 import time
 from email.message import Message
 
-from api.client.endpoint import Access, print_once
+from api.client.endpoint import ConnectionSettings, print_once
 from api.runtime.http.signatures import CHALLENGE, SECRET_SUFFIX, SERVER_TIME, Content, RequestKey, SignedFields
 from cluster.errors import Refused
 
@@ -19,7 +19,7 @@ SEND_SECRET_VARIABLE = "TRILITH_SEND_SECRET"  # noqa: S105 - a variable name, no
 class Signer:
     """Signs REST requests with a client's keys, adapting to the server's clock and release."""
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: ConnectionSettings) -> None:
         self._access = access
         self._has_tls = access.endpoint.lower().startswith("https:")  # all endpoints use the same scheme
         self._clock_offset_s = 0.0
@@ -44,7 +44,7 @@ class Signer:
         sent["Authorization"] = claim.authorization(claim.signature(access.secret_key, method, target, sent))
         return sent, key if content == "encrypted" else None
 
-    def adapt(self, endpoint: str, refusal: Message) -> bool:
+    def adapt_to_refusal(self, endpoint: str, refusal: Message) -> bool:
         """Adjust the clock offset or the authentication scheme from a refusal's headers. Return whether to retry.
 
         Raises Refused (EarlierRelease) if the server needs the secret key itself, and sending it would be unsafe.

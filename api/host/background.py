@@ -24,17 +24,17 @@ from cluster.disk import free_bytes
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import file_version
 from cluster.limits import MIB, Timings
-from cluster.local.address import find_local_servers
+from cluster.local.address import find_local_address_and_nodes
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.exits import exits_within
-from cluster.local.hosts import is_open_to_hosts, own_host_address, read_address_change
+from cluster.local.hosts import is_reachable_by_other_hosts, own_host_address, read_address_change
 from cluster.local.listed_hosts import AUTOJOIN_FILE
-from cluster.local.public import has_public_ca, name_constraint_advice
+from cluster.local.public import has_own_client_facing_ca, name_constraint_advice
 from cluster.local.role_logs import parse_last_line
 from cluster.local.stderr_echo import DETACHED_VARIABLE
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running_error
 from cluster.process import ExternalProcess, find_process, read_pid
-from cluster.work_folder import active_folder, is_supervised, persistent_folder_of
+from cluster.work_folder import is_supervised, persistent_folder_of, work_folder_if_running
 
 _STATUS_TIMEOUT_S = 10.0  # how long `trilith down` waits for the cluster status
 _UNKNOWN_IMPACT_WARNING = "it is not known whether the cluster can keep working without this host"
@@ -49,7 +49,7 @@ def start_detached(spec: HostSpec) -> None:
     folder = spec.folder
     spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
     # Refuse now, before the output file of a running supervisor is overwritten.
-    if is_supervised(active_folder(folder)):
+    if is_supervised(work_folder_if_running(folder)):
         raise already_running_error(folder)
     with _open_output_file(folder) as sink:
         process = subprocess.Popen(  # noqa: S603 - runs Trilith itself
@@ -63,7 +63,7 @@ def start_detached(spec: HostSpec) -> None:
         deadline = time.monotonic() + READY_TIMEOUT_S
         try:
             while time.monotonic() < deadline and process.poll() is None:
-                live = active_folder(folder)
+                live = work_folder_if_running(folder)
                 if read_pid(live / RUN_NAME / PID_FILE) == process.pid and (live / ENDPOINTS_FILE).exists():
                     return
                 time.sleep(0.05)
@@ -104,7 +104,7 @@ def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, det
         return False
     if (
         not peers
-        and new == (find_local_servers(config)[0] or own_host_address(config))
+        and new == (find_local_address_and_nodes(config)[0] or own_host_address(config))
         and read_address_change(config) is None
     ):
         return False
@@ -115,7 +115,7 @@ def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, det
     started = file_version(pid_file)
     has_changed = record_address_change(config, new, peers)
     if has_changed and new and config.s3.public_listen:
-        if not has_public_ca(tls := config.path(config.identity.tls)):
+        if not has_own_client_facing_ca(tls := config.path(config.identity.tls)):
             print_message(
                 f"if clients connect directly to {new}, add that name to your certificate and install it with "
                 "`trilith certificate set`"
@@ -138,7 +138,7 @@ def refuse_if_running(folder: Path) -> None:
     Raises Refused (AlreadyRunning) otherwise, with a message that points to the command that adds a disk to a running
     cluster.
     """
-    if is_supervised(active_folder(folder)):
+    if is_supervised(work_folder_if_running(folder)):
         error = already_running_error(folder)
         raise Refused(error.code, f"{error.message}; to add a disk to a running cluster, use `trilith disk add`")
 
@@ -158,7 +158,7 @@ def warning_before_stop(folder: Path) -> str:
         ) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except (TrilithError, OSError):
-        return _UNKNOWN_IMPACT_WARNING if is_supervised(active_folder(folder)) else ""
+        return _UNKNOWN_IMPACT_WARNING if is_supervised(work_folder_if_running(folder)) else ""
     if len(facts.hosts) == 1 or facts.leader is None:
         return ""
     if (host := facts.own_host) is None or host.needed is None:
@@ -215,7 +215,7 @@ def _wait_for_pid_file(folder: Path) -> Path:
     A supervisor locks its folder a moment before it writes that file, so wait for the file if the folder is locked.
     """
     deadline = time.monotonic() + 2 * HANG_TIMEOUT_S
-    while is_supervised(live := active_folder(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
+    while is_supervised(live := work_folder_if_running(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
         if time.monotonic() > deadline:
             cause = "it runs in another container or on another host, or it is still starting and waiting for a drive"
             raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")
@@ -225,7 +225,7 @@ def _wait_for_pid_file(folder: Path) -> Path:
 
 def _is_multi_host_folder(folder: Path) -> bool:
     try:
-        return is_open_to_hosts(load(folder / FILE_NAME))
+        return is_reachable_by_other_hosts(load(folder / FILE_NAME))
     except Refused:
         return False
 

@@ -17,8 +17,8 @@ from cluster.identity import ACCESS_KEY, Credentials
 from cluster.local.api_processes import record_automatic_api_count
 from cluster.local.create import initialize_cluster
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hosts import is_open_to_hosts
-from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, has_public_ca, key_pin
+from cluster.local.hosts import is_reachable_by_other_hosts
+from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, has_own_client_facing_ca, key_pin
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
@@ -108,7 +108,11 @@ def _object_port(config: Config) -> int:
 
 def is_private_server(config: Config) -> bool:
     """Return whether this is a single-machine `trilith server` that is not known to listen on all addresses."""
-    return config.is_server and not is_open_to_hosts(config) and not listens_on_all_addresses(_object_port(config))
+    return (
+        config.is_server
+        and not is_reachable_by_other_hosts(config)
+        and not listens_on_all_addresses(_object_port(config))
+    )
 
 
 def https_settings(config: Config, host: str) -> dict[str, object]:
@@ -172,7 +176,7 @@ def advice_for_clients(config: Config, host: str) -> str:
     if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _name_in_certificate(folder))):
         return ""
     lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
-    if has_public_ca(folder):
+    if has_own_client_facing_ca(folder):
         lines += [
             "The cluster has issued its own certificate. To trust it, run this on each client:",
             f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{CA_URL_PATH} -o trilith-ca.pem"

@@ -25,16 +25,16 @@ from cluster.config import FILE_NAME, Config, UnixAddress, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.identity import read_cluster_key
-from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, lost_address
+from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, missing_configured_address
 from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, STARTING_FILE, Endpoints, NotReadyReasons, write_endpoints
 from cluster.local.hints import trilith_executable
-from cluster.local.hosts import AddressChange, is_open_to_hosts, pending_address_change
+from cluster.local.hosts import AddressChange, is_reachable_by_other_hosts, pending_address_change
 from cluster.local.log_pipe import LogPipe
 from cluster.local.stderr_echo import BackgroundWriter
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
-from cluster.local.takeover import outer_folder
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import configure, redirect_to_file
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 from cluster.process import release_memory
@@ -108,11 +108,11 @@ class _HostAddress:
         """Wait until a command has recorded a new address for this host, or until the host has its lost address
         again."""
         # Poll in any case, because the cluster may open to other hosts later.
-        pause_s = SCAN_INTERVAL_S / 2 if is_open_to_hosts(self._cluster_config) else SCAN_INTERVAL_S
+        pause_s = SCAN_INTERVAL_S / 2 if is_reachable_by_other_hosts(self._cluster_config) else SCAN_INTERVAL_S
         while pending_address_change(self._cluster_config) in (None, self._change):
             await trio.sleep(_RECHECK_S if self.left_out else pause_s)
             if self.left_out and not await trio.to_thread.run_sync(
-                lost_address, self._cluster_config, abandon_on_cancel=True
+                missing_configured_address, self._cluster_config, abandon_on_cancel=True
             ):
                 return
 
@@ -250,7 +250,7 @@ async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddr
         with contextlib.suppress(OSError):  # a host with a full disk must start too
             starting.touch()
     while True:
-        if config.api and {api.name for api in config.api} <= supervisor.stopped_names:
+        if config.api and {api.name for api in config.api} <= supervisor.stopped_node_names:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
         found, timeout_s = await _check_readiness(supervisor, config, own.left_out)
         if not isinstance(found := own.with_pending_address(found), str):
@@ -283,8 +283,8 @@ async def _check_readiness(
     The result is None if the host is ready, a text if something is still starting, and otherwise what is missing.
     """
     own, failed = {child.name for child in supervisor.children}, left_out | supervisor.failures
-    if supervisor.starting_names:
-        return f"{', '.join(sorted(supervisor.starting_names))} not up", 0
+    if supervisor.starting_node_names:
+        return f"{', '.join(sorted(supervisor.starting_node_names))} not up", 0
     if all(api.name in failed for api in config.api):  # only an API process can report the state of the cluster
         serves = not config.api and not left_out and bool(own - failed.keys())
         return NotReadyReasons(serves, failed) if failed else None, 0
@@ -298,8 +298,8 @@ async def _check_readiness(
         facts = await trio.to_thread.run_sync(request_status, abandon_on_cancel=True)
     except TrilithError as error:
         return error.message, 0
-    found = readiness.startup_wait_reason(facts, own, failed) or readiness.find_missing(facts, own, failed)
-    if found is None and readiness.lacks_mirrors(facts, own):
+    found = readiness.startup_wait_reason(facts, own, failed) or readiness.find_not_ready_reasons(facts, own, failed)
+    if found is None and readiness.should_wait_for_mirrors(facts, own):
         return None, MIRRORS_TIMEOUT_S
     return found, PEER_DISCOVERY_S * readiness.may_discover_more_nodes(facts, own)
 
@@ -311,15 +311,15 @@ def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, con
     # `systemctl start` waits for this, and a script may start the next host only afterwards.
     if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
-    notify(f"STATUS={' '.join(readiness.describe_missing(found).split()) if found else ''}")
+    notify(f"STATUS={' '.join(readiness.describe_not_ready_reasons(found).split()) if found else ''}")
     if found is not None:
-        print_message(readiness.describe_missing(found))
+        print_message(readiness.describe_not_ready_reasons(found))
     elif config.api:
         objects, operator = (
             display_object_url(config, endpoints.object),
             display_operator_url(config, endpoints.operator),
         )
-        home, outer = Path(config.home), outer_folder(Path(config.home))
+        home, outer = Path(config.home), enclosing_minio_folder(Path(config.home))
         folder, logs = home.relative_to(Path.cwd()) if outer.parent == Path.cwd() else home, home / config.run
         print_message(
             ready_message(folder, logs, objects, operator, endpoints.operator, has_bucket=not config.is_server)
@@ -374,7 +374,7 @@ def ready_message(
     folder: Path, logs: Path, objects: str, operator: str, operator_url: str, *, has_bucket: bool = True
 ) -> str:
     """Return the message that is printed when the host is ready: its endpoints, its files, and example commands."""
-    where = "" if (named := outer_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
+    where = "" if (named := enclosing_minio_folder(folder)) == Path("data") else f" --dir {shlex.quote(str(named))}"
     command = _shortest_path_form(trilith_executable())
     first = "" if has_bucket else f"\n  {command} bucket add default{where}"
     return f"""Trilith is ready.

@@ -17,7 +17,7 @@ from cluster.identity import choose_operator_node, operator_identity
 from cluster.local.address import (
     Server,
     apply_address_change,
-    find_local_servers,
+    find_local_address_and_nodes,
     guess_new_address,
     local_node_address,
 )
@@ -44,7 +44,7 @@ def record_address_change(config: Config, new: str | None, peers: tuple[str, ...
     before = read_address_change(config) or AddressChange(config.cluster_id, is_published=True)
     if not before.is_published:
         config = apply_address_change(config, before)
-    old, servers = find_local_servers(config)
+    old, servers = find_local_address_and_nodes(config)
     if (new := old if new is None else _normalize_host(new)) == _normalize_host(old):
         if {*peers} <= {*before.peers}:
             return False
@@ -56,7 +56,7 @@ def record_address_change(config: Config, new: str | None, peers: tuple[str, ...
             f"option, and run `{trilith_executable()} host add --address {new or 'ADDRESS'} --dir "
             f"{shlex.quote(config.home)}`",
         )
-    if config.founding_level < RESIZE_LEVEL and not own_peer_check(config).current().revision:
+    if config.founding_level < RESIZE_LEVEL and not own_peer_check(config).current_registry().revision:
         raise Refused(
             "LevelTooLow", f"changing an address requires feature level {RESIZE_LEVEL} or higher; see `trilith level`"
         )
@@ -104,7 +104,7 @@ def _validate_new_address(config: Config, old: str, new: str, servers: list[Serv
         )
     require_reachable_name(new)
     entries, names, membership = (
-        own_peer_check(config).current().active,
+        own_peer_check(config).current_registry().active,
         {node.name for node in servers},
         load_cached_membership(config),
     )
@@ -165,7 +165,7 @@ async def finish_address_change(config: Config, change: AddressChange, report: C
     async with connect_to_members(config, operator_identity(config)) as operator:
         while True:
             try:
-                await _publish_members(config, operator, change)
+                await _publish_member_addresses(config, operator, change)
                 await publish_address_change(config, operator.client, change)
                 if read_address_change(config) == change:  # a command may have recorded a newer change in the meantime
                     write_address_change(config, msgspec.structs.replace(change, is_published=True, leaving=()))
@@ -176,7 +176,7 @@ async def finish_address_change(config: Config, change: AddressChange, report: C
                 return
 
 
-async def _publish_members(config: Config, operator: MembershipClient, change: AddressChange) -> None:
+async def _publish_member_addresses(config: Config, operator: MembershipClient, change: AddressChange) -> None:
     leader = await operator.wait_for_leader()
     for member in config.member:
         assigned = leader.in_force.assignments.get(member.slot)

@@ -9,7 +9,7 @@ from api.host.spec import HostSpec
 from cluster.config import FILE_NAME
 from cluster.local.accounts import started_as_root
 from cluster.local.owner import act_as_owner
-from cluster.local.waiting import refuse_waiting_host
+from cluster.local.waiting import refuse_if_autojoin_waiting
 
 
 def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
@@ -20,7 +20,7 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     `autojoin` is waiting in the folder.
     """
     act_as_owner(folder := spec.folder, starts=True)
-    refuse_waiting_host(folder)
+    refuse_if_autojoin_waiting(folder)
     # An existing host must start even if some of its drives are missing.
     is_repeated = serves and os.path.exists(folder / FILE_NAME)
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):

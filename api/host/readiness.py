@@ -10,7 +10,7 @@ from typing import Any
 from cluster.config import Config
 from cluster.exit_codes import CommandExit
 from cluster.limits import MIB
-from cluster.local.address import address_advice, find_local_servers
+from cluster.local.address import address_change_advice, find_local_address_and_nodes
 from cluster.local.endpoints import NotReadyReasons
 from cluster.local.hints import other_cluster_advice
 
@@ -28,7 +28,10 @@ _UNUSABLE_DISK_STATES = ("failed", "read_only", "new_disk")
 def nodes_with_lost_address(cluster_config: Config) -> dict[str, str]:
     """Return, by node name, why members and disks of this folder are not started because the host has lost their
     address."""
-    names, advice = [node.name for node in find_local_servers(cluster_config)[1]], address_advice(cluster_config)
+    names, advice = (
+        [node.name for node in find_local_address_and_nodes(cluster_config)[1]],
+        address_change_advice(cluster_config),
+    )
     return dict.fromkeys(names, f"{', '.join(names)}: not started, because {advice}") if advice else {}
 
 
@@ -57,7 +60,7 @@ def may_discover_more_nodes(facts: StatusJson, own: Collection[str]) -> bool:
     return is_blocked or not all(up or name in own for name, up in _is_up_by_node(facts).items())
 
 
-def lacks_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
+def should_wait_for_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
     """Return whether a member of this host is about to write its first metadata mirror, and its database is small
     enough that the startup can wait for the mirror."""
     small = (
@@ -67,7 +70,9 @@ def lacks_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
     return any(one.get("is_undecided") or one.get("state") == "starting" for one in mirrors)
 
 
-def find_missing(facts: StatusJson, own: Collection[str], failed: Mapping[str, str]) -> NotReadyReasons | None:
+def find_not_ready_reasons(
+    facts: StatusJson, own: Collection[str], failed: Mapping[str, str]
+) -> NotReadyReasons | None:
     """Return what keeps this host from being ready, or None if it is ready.
 
     `own` lists the supervised nodes, and `failed` has the reason for each node of this host that is not running.
@@ -119,7 +124,7 @@ def exit_code(found: NotReadyReasons | None) -> CommandExit:
     return CommandExit.INCOMPLETE if found.serves else CommandExit.UNAVAILABLE
 
 
-def describe_missing(found: NotReadyReasons) -> str:
+def describe_not_ready_reasons(found: NotReadyReasons) -> str:
     """Return a heading, followed by one line for each thing that is missing.
 
     The heading avoids the word "ready", because scripts look for that word.

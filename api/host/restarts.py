@@ -16,7 +16,7 @@ from api.steward.host_sync.restart_order import ROUND_S, STALLED_S
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown
 from cluster.local.hints import status_command
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient
 
@@ -33,7 +33,7 @@ class RestartWaiter:
         run = config.path(config.run)
         names = [node.name for node in config.api] + [node.name for node in config.steward]
         self._running = {name for name in names if read_pid(run / f"{name}.pid")}
-        if is_open_to_hosts(config):
+        if is_reachable_by_other_hosts(config):
             self._running |= run_with_cluster(
                 config, lambda _meta, nodes: read_workers(nodes, is_command=True)
             ).phases.keys()

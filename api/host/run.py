@@ -25,15 +25,15 @@ from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, Config, load, role_of
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import read_credentials
-from cluster.installed import VersionReplaced, restarting_if_replaced
-from cluster.local.address import address_advice, apply_address_change
+from cluster.installed import VersionReplaced, restart_on_version_change
+from cluster.local.address import address_change_advice, apply_address_change
 from cluster.local.api_processes import adjust_api_count
 from cluster.local.create import STEWARD_NAME, require_shared_mmap
 from cluster.local.endpoints import Endpoints
-from cluster.local.first_layout import record_first_layout
+from cluster.local.first_layout import record_creating_command
 from cluster.local.hosts import (
     has_server_folder_moved,
-    is_open_to_hosts,
+    is_reachable_by_other_hosts,
     local_nodes_only,
     own_host_address,
     pending_address_change,
@@ -44,11 +44,11 @@ from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
 from cluster.local.stderr_echo import unblock_stderr
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
-from cluster.local.takeover import refuse_unchecked_takeover, refuse_unfinished_takeover
-from cluster.local.waiting import refuse_waiting_host
+from cluster.local.takeover import refuse_start_if_minio_data_unverified, refuse_unfinished_takeover
+from cluster.local.waiting import refuse_if_autojoin_waiting
 from cluster.machine import memory_limit
-from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_bytes
-from cluster.ports import EarlyPort, join_listen, parse_listen, reserved_ports
+from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_memory_bytes
+from cluster.ports import StartupListenSocket, join_listen, parse_listen, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
 from cluster.tasks import leaf_exceptions
 from cluster.work_folder import is_work_folder
@@ -58,7 +58,7 @@ def run_host(
     spec: HostSpec,
     steps: Sequence[foreground.StartupStep] = (),
     folders: FolderSet | None = None,
-    early: EarlyPort | None = None,
+    early: StartupListenSocket | None = None,
 ) -> foreground.NextAction:
     """Run a host until a signal arrives, and create its cluster first if there is none.
 
@@ -69,7 +69,7 @@ def run_host(
     if spec.apply_file:
         steps = [*steps, partial(apply_at_start, spec.apply_file)]
     with open_folders(spec) if folders is None else contextlib.nullcontext(folders) as opened:
-        return _run_with_restarts(spec, opened, steps, early or EarlyPort())
+        return _run_with_restarts(spec, opened, steps, early or StartupListenSocket())
 
 
 @contextlib.contextmanager
@@ -106,11 +106,12 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
     copy whose paths still lead to the original's drives.
     """
     refuse_root_owned_files(folder)
-    refuse_waiting_host(folder)
+    refuse_if_autojoin_waiting(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         config = load(folder / FILE_NAME)
-        if not spec.is_server or is_open_to_hosts(config):  # a single-machine server corrects its paths automatically
+        # A single-machine server corrects its paths automatically.
+        if not spec.is_server or is_reachable_by_other_hosts(config):
             refuse_copied_folder(config)
         if not spec.is_server and has_server_folder_moved(config):
             message = (
@@ -119,14 +120,14 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
             )
             raise Refused("CopiedFolder", message)
         if not spec.is_server:
-            refuse_unchecked_takeover(config)
+            refuse_start_if_minio_data_unverified(config)
     if spec.is_server and (folder / FILE_NAME).exists() and any(folder.glob("meta-*/store")):
         require_shared_mmap(folder)
 
 
-@restarting_if_replaced()
+@restart_on_version_change()
 def _run_with_restarts(
-    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: EarlyPort
+    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: StartupListenSocket
 ) -> foreground.NextAction:
     """Run the host's nodes, and restart them when the host gets another address or must switch to a work folder."""
     is_first = True
@@ -142,12 +143,12 @@ def _run_with_restarts(
         with contextlib.suppress(OSError, TrilithError, VersionReplaced):
             folders.refresh(new_generation=True)
         with contextlib.suppress(OSError, TrilithError, VersionReplaced):
-            _stop_requested_work(folders.base)
+            _stop_background_checks_and_restores(folders.base)
     print_message("stopped")
     return then
 
 
-def _stop_requested_work(folder: Path) -> None:
+def _stop_background_checks_and_restores(folder: Path) -> None:
     """Stop any check or restore that was started through the operator API.
 
     These processes outlive their API process, and would keep the drive of a stopped host busy.
@@ -161,7 +162,12 @@ def _stop_requested_work(folder: Path) -> None:
 
 
 def _run_nodes_once(
-    spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: EarlyPort, *, forks: bool
+    spec: HostSpec,
+    folders: FolderSet,
+    steps: Sequence[foreground.StartupStep],
+    early: StartupListenSocket,
+    *,
+    forks: bool,
 ) -> foreground.NextAction:
     """Start the nodes of this host once, and supervise them. With `forks`, they are forked from this process."""
     folder = folders.base
@@ -175,7 +181,7 @@ def _run_nodes_once(
     # Start no steward during a takeover from MinIO: it would expire objects, which a repeated import would miss.
     if cluster_config.is_taking_over:
         config = replace(config, steward=())
-    if advice := address_advice(cluster_config):
+    if advice := address_change_advice(cluster_config):
         print_message(advice)
     if warning := cluster_config.sign_in_warning:
         print_message(f"warning: {warning}")
@@ -184,7 +190,7 @@ def _run_nodes_once(
     if not folders.keeps_copies:  # only for `trilith up`; a server uses just the folders that it is given
         record_folder_location(cluster_config)
     with contextlib.suppress(OSError):  # a host must also start on a full drive
-        record_first_layout(cluster_config)
+        record_creating_command(cluster_config)
     known_clusters.remember_cluster(folders.home, [one.path for one in folders.folders])
     if not config.member and not config.chunkd and not advice and not (folder / JOINING_FILE).exists():
         print_message(
@@ -211,7 +217,7 @@ def _check_memory(config: Config) -> None:
     limit, roles = memory_limit(), [role_of(node) for node in config.nodes]
     if limit is not None and (text := describe_memory_shortage(limit, roles)):
         text += ", or start fewer API processes with --apis" if len(config.api) > 1 else ""
-        if limit < STARTED_SHARE * idle_bytes(roles):
+        if limit < STARTED_SHARE * idle_memory_bytes(roles):
             raise Refused("TooLittleMemory", text)
         print_message(f"warning: {text}")
 

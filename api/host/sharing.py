@@ -17,7 +17,7 @@ from api.steward.host_sync.sharing import (
     apply_shared_items,
     decrypt_shared_items,
     hosts_not_up_to_date,
-    own_recipient,
+    own_decryption_key,
     share_items,
 )
 from cluster.config import Config
@@ -60,10 +60,12 @@ class ChangePublisher:
                     msgspec.structs.replace(config, chunkd=()), partial(self._sync_from_cluster, needs_all=needs_all)
                 )
             except Unavailable as error:
-                if needs_all and own_peer_check(config).current().enforced and _has_other_hosts(config):
+                if needs_all and own_peer_check(config).current_registry().enforced and _has_other_hosts(config):
                     raise
                 self._not_shared_reason = error.message
-            self._is_deferred = not (self.is_shared or needs_all) and own_peer_check(config).current().revision > 0
+            self._is_deferred = (
+                not (self.is_shared or needs_all) and own_peer_check(config).current_registry().revision > 0
+            )
 
     def publish(self, items: Mapping[str, bytes]) -> None:
         """Send new contents of shared items to all hosts, and wait until the running hosts have applied them.
@@ -129,7 +131,7 @@ class ChangePublisher:
         config, until = self._config, trio.current_time() + HOSTS_TIMEOUT_S
         self._not_shared_reason = "the cluster is below feature level 3"
         while (synced := await read_sync_state(config, meta)) is not None:
-            recipient = own_recipient(config)
+            recipient = own_decryption_key(config)
             if decrypt_shared_items(synced, recipient) is not None and (synced.registry.enforced or not needs_all):
                 apply_shared_items(config, synced.files, recipient)
                 self._versions, self.is_shared = synced.files.versions, True
@@ -140,7 +142,7 @@ class ChangePublisher:
             await trio.sleep(_POLL_S)
 
     async def _publish(self, items: Mapping[str, bytes], meta: MetaClient, nodes: Nodes) -> None:
-        config, recipient = self._config, own_recipient(self._config)
+        config, recipient = self._config, own_decryption_key(self._config)
         files = await share_items(config, meta, recipient, items, self._versions)
         wanted = {name: files.versions[name] for name in items}
         self._versions = {**self._versions, **wanted}
@@ -150,7 +152,7 @@ class ChangePublisher:
             self.late_hosts = hosts_not_up_to_date(synced, wanted)
             self._late_nodes = {entry.key.name for entry in synced.registry.active if entry.host in self.late_hosts}
             self._late_host_runs = any(node.name in self._late_nodes for node in nodes.up())
-            if _are_down(synced, self.late_hosts, nodes) or trio.current_time() > until:
+            if _are_all_hosts_down(synced, self.late_hosts, nodes) or trio.current_time() > until:
                 return
             await trio.sleep(_POLL_S)
 
@@ -161,7 +163,7 @@ def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -
     `renew` replaces existing files. Raises Refused (BadName, NoAuthority) if the name is invalid or this host lacks the
     CA's key. With `renew`, raises Unavailable if the new key cannot be registered.
     """
-    folder, known = config.path(config.identity.tls), own_peer_check(config).current()
+    folder, known = config.path(config.identity.tls), own_peer_check(config).current_registry()
 
     def register(certificate: bytes) -> None:
         try:
@@ -197,10 +199,10 @@ def _host_for_node_key(config: Config, registry: Registry, name: str) -> str:
 
 def _has_other_hosts(config: Config) -> bool:
     here = local_nodes_only(config)
-    return here.nodes != config.nodes or len(own_peer_check(config).current().recipients) > 1
+    return here.nodes != config.nodes or len(own_peer_check(config).current_registry().recipients) > 1
 
 
-def _are_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
+def _are_all_hosts_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
     """Return whether all these hosts are down: each has a disk that does not respond, and no disk that responds."""
     down, up = {*nodes.names_not_up()}, {node.name for node in nodes.up()}
     names = [{entry.key.name for entry in synced.registry.active if entry.host == host} for host in hosts]

@@ -11,7 +11,7 @@ from html import escape
 
 import trio
 
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.limits import KIB
 
 _HEAD_BYTES_MAX = 64 * KIB
@@ -32,8 +32,9 @@ async def serve_while_waiting(
         try:
             with plain.socket, trio.move_on_after(_CONNECTION_TIMEOUT_S):
                 await answer(plain)
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
-            contain_error(error, expected=(trio.BrokenResourceError,))
+        # `log_or_reraise_connection_error` re-raises the errors that must propagate.
+        except BaseException as error:  # noqa: BLE001
+            log_or_reraise_connection_error(error, expected=(trio.BrokenResourceError,))
         free.release()
 
     async def answer(plain: trio.SocketStream) -> None:

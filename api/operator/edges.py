@@ -13,8 +13,8 @@ from api.protocols.origin.addresses import (
     ORIGINS_MAX,
     ObjectPortListener,
     certificate_to_trust,
-    check_origin,
-    token_origins,
+    origin_urls_for_token,
+    validate_origin_url,
 )
 from api.protocols.origin.edge_status import describe_edges
 from api.protocols.origin.registry import read_edges
@@ -71,11 +71,11 @@ def edges_blueprint(
                 f"an edge can have at most {ORIGINS_MAX} origins, but {len(body.origins)} were specified",
             )
         own = await trio.to_thread.run_sync(listener)
-        origins, is_fixed = tuple(map(check_origin, body.origins)), True
+        origins, is_fixed = tuple(map(validate_origin_url, body.origins)), True
         if not origins:
             facts = await status()
             hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
-            origins, is_fixed = await trio.to_thread.run_sync(token_origins, own, hosts)
+            origins, is_fixed = await trio.to_thread.run_sync(origin_urls_for_token, own, hosts)
         certificates = await trio.to_thread.run_sync(certificate_to_trust, own.ca_certificate or own.chain)
         return EdgeToken(body.name, new_secret(), origins, certificates, is_fixed)
 

@@ -44,7 +44,7 @@ from api.runtime.server.request_log import RequestLog
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.endpoints import FAILED_FILE, STARTING_FILE
-from cluster.local.public import CA_CERTIFICATE, CA_URL_PATH, has_public_ca
+from cluster.local.public import CA_CERTIFICATE, CA_URL_PATH, has_own_client_facing_ca
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated, SpaceInfo
 
@@ -205,7 +205,7 @@ def health_blueprint(
     @blueprint.get(CA_URL_PATH)
     async def get_ca_certificate() -> Response:
         """Return the certificate of the CA that issued the cluster's TLS certificate for clients."""
-        if not has_public_ca(tls):
+        if not has_own_client_facing_ca(tls):
             return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
         return Response((tls / CA_CERTIFICATE).read_bytes(), content_type="application/x-pem-file")
 

@@ -24,7 +24,7 @@ import msgspec
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.access.call import Call
-from api.core.access.external import LDAP_PATH, is_stand_in, name_from_stand_in_path
+from api.core.access.external import LDAP_PATH, external_name_from_iam_path, is_external_iam_name
 from api.core.access.identities import user_arn
 from api.core.access.permissions import POLICY_NAME, Grant, Permissions, merge_grants, parse_permissions_policy
 from api.core.operations.commits import read
@@ -290,10 +290,10 @@ async def read_user_details(
             permissions = (*map(_describe_policy, found.policies), *limit)
             grants = _grants_of_inline_policy(found.policies)
     # An LDAP or OpenID user has permissions without a key, and gets policies from the provider.
-    if is_stand_in(user.name):
+    if is_external_iam_name(user.name):
         source = "directory" if user.path.startswith(LDAP_PATH) else "issuer"
         own = permissions or (("its attached policies",) if user.attached else ())
-        permissions = (f"what the {source} grants to {name_from_stand_in_path(user.path)}", *own)
+        permissions = (f"what the {source} grants to {external_name_from_iam_path(user.path)}", *own)
     return permissions, tuple(keys), grants
 
 

@@ -65,13 +65,13 @@ class ScheduledBackups:
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
                 self._nursery.start_soon(self._attempt_backup, record, (found.now_ms - record.due_ms) / 1000)
-            elif is_idle and self._is_upkeep_due(record, found.now_ms):
+            elif is_idle and self._is_cleanup_retry_due(record, found.now_ms):
                 self._busy.add(record.destination)
                 self._upkeep_ms[record.destination] = found.now_ms
                 self._nursery.start_soon(self._attempt_backup, record, 0.0)
         return POLL_S
 
-    def _is_upkeep_due(self, record: BackupRecord, now_ms: int) -> bool:
+    def _is_cleanup_retry_due(self, record: BackupRecord, now_ms: int) -> bool:
         if record.good is None or not record.needs_cleanup_retry:
             return False
         last_ms = max(record.good.ended_ms, self._upkeep_ms.get(record.destination, 0))

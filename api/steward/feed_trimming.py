@@ -24,12 +24,14 @@ POLL_S = 2.0
 
 def allowed_bytes_per_feed(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:
     """Return how many bytes each feed may keep, so that together they stay within `cap_bytes`."""
-    backlogs = _fair_shares([state.backlog_bytes for state in feeds], cap_bytes)
-    histories = _fair_shares([state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs))
+    backlogs = _cap_sizes_fairly([state.backlog_bytes for state in feeds], cap_bytes)
+    histories = _cap_sizes_fairly(
+        [state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs)
+    )
     return [backlog + history for backlog, history in zip(backlogs, histories, strict=True)]
 
 
-def _fair_shares(sizes: Sequence[int], total: int) -> list[int]:
+def _cap_sizes_fairly(sizes: Sequence[int], total: int) -> list[int]:
     """Cap all sizes at the highest common limit at which their sum fits into `total` (max-min fairness)."""
     for count, size in enumerate(sorted(sizes)):
         limit = total // (len(sizes) - count)

@@ -47,10 +47,10 @@ from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use
 from api.core.operations.lifecycle.stored import RulesCache
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, record_postponed, record_round_completed
+from api.runtime.workers.worker import Worker, record_iteration_completed, record_postponed
 from api.steward.garbage_backlog import GarbageBacklog
 from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_horizon
-from api.steward.garbage_round import GarbageRound, RoundTally, Throttle
+from api.steward.garbage_round import GarbageRound, GarbageRoundCounts, Throttle
 from api.steward.horizon import ROUNDS_PER_HORIZON, Horizon, round_period_s
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.idle import idle_since, is_asleep
@@ -122,7 +122,7 @@ class GarbageCollector:
         if now >= self._began + round_s and not self._may_find_work(now):
             return round_s
         if now >= self._began + round_s:
-            tally = RoundTally()
+            tally = GarbageRoundCounts()
             self._began = -math.inf  # a round that fails stays due
             try:
                 await self.run_round(epoch, tally)
@@ -156,7 +156,7 @@ class GarbageCollector:
     def _period_s(self) -> float:
         return round_period_s(self._timings, nearly_full=self._horizon.nearly_full)
 
-    async def run_round(self, epoch: int, tally: RoundTally) -> None:
+    async def run_round(self, epoch: int, tally: GarbageRoundCounts) -> None:
         """Run one round of garbage collection, and count its work in `tally`.
 
         The round ends when all its tasks have finished. Until then it restarts the tasks in each period, so that a long
@@ -168,35 +168,35 @@ class GarbageCollector:
         async with trio.open_nursery() as nursery:
             round_ = GarbageRound(nursery, epoch, tally)
             queues = DeletionQueues(self._meta, self._nodes, self._timings, round_, self._skipped, self._backlog)
-            while not await self._run_period(round_, queues):
+            while not await self._run_tasks_for_one_period(round_, queues):
                 if not self._skipped.failed:
-                    record_round_completed()
+                    record_iteration_completed()
         self._backlog.record_round_ended()
         if round_.error is not None:
             self._mark_all_at = -math.inf  # the deletion queues are lost, so all garbage must be marked again
             raise round_.error
         await self._count_backlog()
 
-    async def _run_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
+    async def _run_tasks_for_one_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
         """Start all tasks of a garbage collection round, and return whether they finished within the normal interval
         between two rounds."""
         self._skipped.failed.clear()
         throttle = Throttle(round_s := self._period_s())
         with trio.move_on_after(round_s):
-            round_.start("dereference", partial(self._dereference, round_), throttle)
+            round_.start("dereference", partial(self._abort_uploads_and_release_references, round_), throttle)
             # Release references before marking garbage. Marking raises the revision, so the next revision that is
             # sampled for the garbage collection horizon is newer than the released references.
             with trio.move_on_after(round_s / 4):
                 await round_.wait_until(lambda: "dereference" not in round_.running)
             round_.start("horizon", partial(self._advance_horizon, round_, queues), throttle)
-            queues.drop_deleted(throttle)
+            queues.start_unregistering_deleted_replicas(throttle)
             await round_.wait_until(lambda: not round_.running)
             return True
         return False
 
     # ---- uploads and references
 
-    async def _abort_abandoned_uploads(self, epoch: int, tally: RoundTally) -> None:
+    async def _abort_abandoned_uploads(self, epoch: int, tally: GarbageRoundCounts) -> None:
         """Abort abandoned multipart uploads.
 
         An upload's age counts from its creation, not from its last part, as with AbortIncompleteMultipartUpload in S3.
@@ -230,7 +230,7 @@ class GarbageCollector:
             raise
         return True
 
-    async def _dereference(self, round_: GarbageRound, throttle: Throttle) -> None:
+    async def _abort_uploads_and_release_references(self, round_: GarbageRound, throttle: Throttle) -> None:
         await self._abort_abandoned_uploads(round_.epoch, round_.tally)
         while True:
             done = await self._meta.commit(ReleaseChunkReferences(REFERENCES_PER_COMMAND, round_.epoch))
@@ -251,7 +251,7 @@ class GarbageCollector:
         space = await self._nodes.space.read(since=trio.current_time())
         horizon = max(space.horizon, self._horizon.revision_at(self._meta.client.state_time_ms))
         # A backup that starts later cannot hold garbage below this horizon.
-        due = min([horizon, *await self._backup_hold_revisions()])
+        due = min([horizon, *await self._revisions_retained_by_backups()])
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
         self._registered = {disk.disk_id for disk in disks_in_use(space)}
@@ -267,7 +267,7 @@ class GarbageCollector:
     async def _count_backlog(self) -> None:
         await self._backlog.count_due_garbage(sorted(self._registered & self._skipped.cursors.keys()))
 
-    async def _backup_hold_revisions(self) -> list[int]:
+    async def _revisions_retained_by_backups(self) -> list[int]:
         """Return for each running full backup the revision from which it keeps garbage from being deleted. Fail the
         backups that retain garbage while a disk is nearly full."""
         found, holds = await self._meta.read_or_default(ListBackups(), BackupsFound()), []
@@ -294,18 +294,18 @@ class GarbageCollector:
         """Raise the garbage collection horizon, and mark the unreferenced chunks that have become old enough as
         garbage. Also start marking the garbage again that could not be deleted earlier."""
         marked_to = self._marked_to or 0
-        await self._maybe_mark_all(marked_to)
+        await self._maybe_schedule_marking_all_garbage(marked_to)
         skipped = {} if "mark again" in round_.running else self._pop_skipped_cursors(queues)
-        cursor = await self._mark_page(round_, queues, horizon, garbage_cursor(marked_to), throttle)
+        cursor = await self._mark_garbage_page(round_, queues, horizon, garbage_cursor(marked_to), throttle)
         if skipped:  # start only after the first page, so that these deletions use the new horizon
             round_.start(
                 "mark again", partial(self._mark_skipped_garbage, round_, queues, skipped, marked_to), throttle
             )
         while cursor is not None:
-            cursor = await self._mark_page(round_, queues, horizon, cursor, throttle)
+            cursor = await self._mark_garbage_page(round_, queues, horizon, cursor, throttle)
         self._marked_to = max(marked_to, due)
 
-    async def _maybe_mark_all(self, marked_to: int) -> None:
+    async def _maybe_schedule_marking_all_garbage(self, marked_to: int) -> None:
         if trio.current_time() >= self._mark_all_at:
             self._mark_all_at = trio.current_time() + ROUNDS_PER_HORIZON * round_period_s(
                 self._timings, nearly_full=False
@@ -337,9 +337,9 @@ class GarbageCollector:
                 for disk_id, first in skipped.items():
                     self._skipped.record_skipped(disk_id, max(first, cursor))
                 return
-            cursor = await self._mark_page(round_, queues, marked_to, cursor, throttle)
+            cursor = await self._mark_garbage_page(round_, queues, marked_to, cursor, throttle)
 
-    async def _mark_page(
+    async def _mark_garbage_page(
         self, round_: GarbageRound, queues: DeletionQueues, before: int, cursor: bytes, throttle: Throttle
     ) -> bytes | None:
         """Mark one page of the garbage older than revision `before`, and queue it for deletion. Wait until the disks'
@@ -348,5 +348,5 @@ class GarbageCollector:
         disks = queues.add(page, cursor, throttle)
         if page.cursor is not None:
             await throttle.pause_after(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)
-            await round_.wait_until(lambda: queues.needs_more(disks))
+            await round_.wait_until(lambda: queues.needs_more_garbage(disks))
         return page.cursor

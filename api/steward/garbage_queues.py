@@ -134,13 +134,13 @@ class DeletionQueues:
             self._round.start(disk_id, partial(self._empty_queue, usable[disk_id]), throttle)
         return named
 
-    def needs_more(self, disks: set[bytes]) -> bool:
+    def needs_more_garbage(self, disks: set[bytes]) -> bool:
         """Return whether to mark the next page of garbage, after a page that listed these disks. The disk with the
         shortest queue decides."""
         shortest = min((len(self._queues[disk_id]) for disk_id in disks), default=0)
         return shortest < QUEUED_MIN and len(self._deleted) < QUEUED_MAX
 
-    def drop_deleted(self, throttle: Throttle) -> None:
+    def start_unregistering_deleted_replicas(self, throttle: Throttle) -> None:
         """Start removing the replicas that were deleted so far from their chunks' metadata rows."""
         self._round.start("drop", self._drop_deleted_replicas, throttle)
 
@@ -161,7 +161,7 @@ class DeletionQueues:
                     self._skip_replica(node.disk_id, queue.popitem()[1])
             self._round.notify()
             if len(self._deleted) >= DROPPED_PER_COMMAND or not any(self._queues.values()):
-                self.drop_deleted(throttle)
+                self.start_unregistering_deleted_replicas(throttle)
             await throttle.pause_after(trio.current_time() - began)
 
     async def _delete(self, node: ChunkClient, queue: dict[_Row, MarkedPage], horizon: int, rows: list[_Row]) -> None:

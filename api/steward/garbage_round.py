@@ -10,7 +10,7 @@ from api.runtime.workers.worker import record_progress
 from cluster.errors import TrilithError
 
 
-class RoundTally(msgspec.Struct):
+class GarbageRoundCounts(msgspec.Struct):
     """Counts the work of one garbage collection round.
 
     Replicas count as `deleted`, as `kept` because they were put or renewed too recently, or as `waiting` for a daemon
@@ -50,7 +50,7 @@ class GarbageRound:
     """The tasks of one garbage collection round, at most one per name. The first TrilithError of a task cancels all
     tasks, and is stored in `error`."""
 
-    def __init__(self, nursery: trio.Nursery, epoch: int, tally: RoundTally) -> None:
+    def __init__(self, nursery: trio.Nursery, epoch: int, tally: GarbageRoundCounts) -> None:
         self.epoch = epoch
         self.tally = tally
         self.error: TrilithError | None = None

@@ -11,7 +11,7 @@ from api.core.access.keyring import Keyring
 from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import maybe_commit
-from api.core.operations.jobs.actors import CallWithContext, act_as, decode_actor
+from api.core.operations.jobs.actors import CallWithContext, call_as_job_starter, decode_actor
 from api.core.operations.jobs.batches import Batch, BatchPlanner
 from api.steward.access_control import build_steward_access_control
 from cluster.config import Config
@@ -94,7 +94,7 @@ class JobBatchRunner:
     async def _plan_batch(self, job: BucketJob, after: str) -> tuple[CallWithContext, Batch]:
         actor = decode_actor(job.starter.actor)
         keyring, batches = self._planner_for(actor.root)
-        acting = await act_as(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
+        acting = await call_as_job_starter(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
         if job.scope.kind == "rename":
             await batches.authorize_rename_prefixes(job.scope, acting)
         return acting, await batches.plan_batch(job.scope, job.base, after, acting)

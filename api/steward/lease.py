@@ -51,7 +51,7 @@ _log = get_logger("steward")
 
 
 @dataclass(frozen=True, slots=True)
-class _EpochRun:
+class _WorkUnderEpoch:
     """The background work that a steward runs under one epoch of its lease or of its work assignment, with the means to
     stop that work."""
 
@@ -79,8 +79,8 @@ class StewardLease:
         self._meta = MetaCalls(meta, timings)
         self._timings = timings
         self._states = states
-        self._leading: _EpochRun | None = None
-        self._sharing: _EpochRun | None = None
+        self._leading: _WorkUnderEpoch | None = None
+        self._sharing: _WorkUnderEpoch | None = None
         self._share = NO_SHARE
         self._has_stopped = trio.Event()
         self._last_logged_code = ""
@@ -159,18 +159,18 @@ class StewardLease:
 
     # ---- the lease
 
-    def _update_lease_work(self, nursery: trio.Nursery, run: _EpochRun | None, epoch: int, work: Work) -> None:
+    def _update_lease_work(self, nursery: trio.Nursery, run: _WorkUnderEpoch | None, epoch: int, work: Work) -> None:
         """Start or cancel the work that only the lease holder does, to match the result of a lease renewal. `run` is
         the work that was running when the renewal began."""
         if epoch:
             self._last_logged_code = ""
         if run is None and epoch:
-            self._leading = _EpochRun(epoch)
+            self._leading = _WorkUnderEpoch(epoch)
             nursery.start_soon(self._run_lease_work, self._leading, work)
         elif run is not None and run.epoch != epoch:
             run.scope.cancel()
 
-    async def _run_lease_work(self, run: _EpochRun, work: Work) -> None:
+    async def _run_lease_work(self, run: _WorkUnderEpoch, work: Work) -> None:
         _log.info("lease_acquired", epoch=run.epoch)
         with run.scope:
             await work(run.epoch)
@@ -180,7 +180,7 @@ class StewardLease:
     # ---- the share of the slices
 
     def _update_share_work(
-        self, nursery: trio.Nursery, run: _EpochRun | None, granted: ShareGranted, make: ShareWorkers
+        self, nursery: trio.Nursery, run: _WorkUnderEpoch | None, granted: ShareGranted, make: ShareWorkers
     ) -> None:
         """Start or stop the workers for this steward's part of the background work, to match the result of a lease
         renewal. `run` is the work that was running when the renewal began."""
@@ -188,7 +188,7 @@ class StewardLease:
         if run is None:
             if share.slices:
                 _log.info("slices_acquired", slices=share.slices.bit_count(), epoch=share.epoch)
-                self._sharing = _EpochRun(share.epoch)
+                self._sharing = _WorkUnderEpoch(share.epoch)
                 nursery.start_soon(self._work_on_share, self._sharing, make(share))
         elif run.epoch != share.epoch:
             _log.warning("slices_lost", epoch=run.epoch)
@@ -196,7 +196,7 @@ class StewardLease:
         elif granted.must_stop:
             run.must_stop.set()
 
-    async def _work_on_share(self, run: _EpochRun, workers: Sequence[Worker]) -> None:
+    async def _work_on_share(self, run: _WorkUnderEpoch, workers: Sequence[Worker]) -> None:
         async def stop_gracefully() -> None:
             await run.must_stop.wait()
             for worker in workers:

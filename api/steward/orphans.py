@@ -68,7 +68,7 @@ _IDS = 2**256
 _log = get_logger("steward")
 
 
-def sweep_part_count(nodes: Nodes) -> int:
+def orphan_scan_partition_count(nodes: Nodes) -> int:
     """Return how many searches for orphaned replicas it takes to cover all chunk ids, since each search covers one part
     of the ids. The number is a power of two, and depends on the disk with the most replicas."""
     replicas = max((node.status.chunks for node in nodes.status() if node.status is not None), default=0)
@@ -149,7 +149,7 @@ class OrphanSweep:
 
         Raises the errors of the daemon and of the metadata client.
         """
-        status, width = self._nodes.last_status(node), _IDS // sweep_part_count(self._nodes)
+        status, width = self._nodes.last_status(node), _IDS // orphan_scan_partition_count(self._nodes)
         quarantined = [] if status is None else [replica.chunk_id for replica in status.bad]
         deleted = await self._delete_orphans_in_batches(node, quarantined)  # `list` omits quarantined replicas
         turn = int(self._meta.client.state_time_ms / 1000 / (SWEEP_INTERVAL_HORIZONS * self._timings.horizon_s))

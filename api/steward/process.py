@@ -50,7 +50,7 @@ from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
-from cluster.idle import IDLE_CHECK_INTERVAL_S, allow_idling, is_idle
+from cluster.idle import IDLE_CHECK_INTERVAL_S, is_idle, run_idle_tracker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.memory import memory_budget
@@ -89,7 +89,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             timings = config.timings  # the steward never idles if these periods are short, as they are in experiments
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
             if min(periods) > 10 * IDLE_CHECK_INTERVAL_S:
-                nursery.start_soon(allow_idling, config)
+                nursery.start_soon(run_idle_tracker, config)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
@@ -115,7 +115,7 @@ async def run_steward(
     If only `working` is cancelled, the steward finishes its last writes and returns.
     """
     meta = MetaClient(config, me, direct=DirectReader(config, me))
-    nodes = Nodes.of(config, me, meta)
+    nodes = Nodes.from_config(config, me, meta)
     nodes.deletion_guard.members = meta.status
     keys = KeyService(meta, ReloadingSealer(config.path(config.identity.cluster_key)))
     buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(config.timings))

@@ -19,7 +19,7 @@ from api.core.operations.commits import Commits
 from api.core.operations.inventory.configuration import decode_configuration
 from api.core.operations.inventory.files import CsvFormatter, data_file_name, manifest_files, manifest_name, md5_of
 from api.core.operations.inventory.permissions import authorize_report, report_encryption
-from api.core.operations.jobs.actors import CallWithContext, act_as, decode_actor
+from api.core.operations.jobs.actors import CallWithContext, call_as_job_starter, decode_actor
 from api.core.operations.objects import Objects
 from api.core.operations.values import NewObject, ObjectDescription
 from api.protocols.s3.protocol.checksums import HEADERS
@@ -130,7 +130,7 @@ class _ReportStep:
             nursery.cancel_scope.cancel()
 
     async def _add_file(self, after: Position) -> None:
-        acting = await self._act_as_starter()
+        acting = await self._call_as_inventory_author()
         # Check the permissions before the expensive listing.
         await authorize_report(self._authorizer, self._bucket.name, self._configuration, acting)
         rules = await self._authorizer.check_bucket_rules(self._bucket.name, acting.call, lambda _: None)
@@ -178,7 +178,7 @@ class _ReportStep:
         _log.info("report_made", bucket=bucket, id=configuration.id, objects=report.objects, files=report.files)
 
     async def _store_report_object(self, name: str, content_type: str, content: bytes) -> None:
-        configuration, acting = self._configuration, await self._act_as_starter()
+        configuration, acting = self._configuration, await self._call_as_inventory_author()
         await authorize_report(self._authorizer, self._bucket.name, configuration, acting, name)
         await self._objects.put(
             configuration.target.name,
@@ -191,8 +191,8 @@ class _ReportStep:
             call=acting.call,
         )
 
-    async def _act_as_starter(self) -> CallWithContext:
-        return await act_as(
+    async def _call_as_inventory_author(self) -> CallWithContext:
+        return await call_as_job_starter(
             self._actor, self._keyring, time.time(), self._meta.deadline(), f"{self._report.revision:016x}"
         )
 

@@ -56,7 +56,7 @@ class Rewrapping:
         return [
             Worker("rewrapping", lambda: self.rewrap_if_due(epoch), RETRY_S),
             Worker("vault_tokens", self.renew_vault_tokens, RENEW_S),
-            Worker("vault_samples", self.add_missing_samples, RETRY_S),
+            Worker("vault_samples", self.add_missing_wrapped_key_samples, RETRY_S),
         ]
 
     async def rewrap_if_due(self, epoch: int) -> float:
@@ -91,7 +91,7 @@ class Rewrapping:
                 record_error(error, f"key {one.name}")
         return wait_s
 
-    async def add_missing_samples(self) -> float:
+    async def add_missing_wrapped_key_samples(self) -> float:
         """Store a sample (one wrapped object key) for each Vault key version that lacks one because an earlier release
         added it."""
         sealer, lacking = self._keys.sealer, {}

@@ -12,7 +12,7 @@ import trio
 from api.core.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.keep_marks import clear_keep_marks
+from cluster.keep_marks import clear_no_erase_markers
 from cluster.local.hosts import local_nodes_only
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
@@ -45,7 +45,7 @@ async def remove_stale_mirrors_once(config: Config, meta: MetaClient, nodes: Nod
             for node in local_nodes_only(reload_config(config)).chunkd:
                 with suppress(TrilithError, OSError):  # skip an unreadable disk; the status reports it
                     verified_disk_id(disk := config.unresolved_path(node.directory), config.cluster_id)
-                    clear_keep_marks(disk, config.cluster_id)
+                    clear_no_erase_markers(disk, config.cluster_id)
                     found += mirror_folders(disk)
         return found
 

@@ -6,7 +6,7 @@ import trio
 
 from api.core.feed.follower import FeedFollower, OpenHandler
 from api.core.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.runtime.workers.worker import Worker, record_error, record_round_completed
+from api.runtime.workers.worker import Worker, record_error, record_iteration_completed
 from cluster.errors import TrilithError
 from cluster.idle import sleep_while_idle
 from cluster.limits import Timings
@@ -81,7 +81,7 @@ class Subscriptions:
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
-                record_round_completed()
+                record_iteration_completed()
                 await sleep_while_idle(PAUSE_S if feeds else POLL_S)
                 if feeds:
                     with trio.move_on_after(WATCH_S):

@@ -24,7 +24,7 @@ import lmdb
 import trio
 
 import api.__main__  # noqa: F401 - imports Quart without its unused parts
-from api.app import Apps, compose
+from api.app import ApiComponents, build_api_process
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.process import Ports, start_services
@@ -96,7 +96,7 @@ def _speed_up_stores() -> None:
     vars(lmdb).update(open=partial(lmdb.open, sync=False))
 
 
-class _ScratchDisk(Disk):
+class _LazyDirectoryDisk(Disk):
     """A disk that creates each of the 256 chunk directories only when it gets its first file. Creating all of them
     takes 40 ms (measured)."""
 
@@ -113,7 +113,7 @@ class _ScratchDisk(Disk):
 
 
 def _new_chunk_store(config: Config, node: ChunkdConfig) -> Store:
-    folder, disk = config.path(node.directory), _ScratchDisk()
+    folder, disk = config.path(node.directory), _LazyDirectoryDisk()
     layout.format_disk(folder, config.cluster_id, node.disk_id, disk=disk)
     return Store(
         folder,
@@ -175,7 +175,7 @@ async def _run_stores(configs: Iterator[Config], key: identity.Credentials, port
 
 
 @asynccontextmanager
-async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator[tuple[trio.Nursery, Apps]]:
+async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator[tuple[trio.Nursery, ApiComponents]]:
     """Start an empty store that accepts writes, and yield the nursery of its services and its components. The store has
     no ports yet."""
     (node,), (disk,) = config.member, config.chunkd
@@ -185,7 +185,7 @@ async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator
     identity.write_credentials(config.path(config.identity.credentials), key)
     identity.make_cluster_key(key_file)
     create_member_files(config, node)
-    apps = compose(config, "api-1", me("api-1"), key, identity.read_cluster_key(key_file))
+    apps = build_api_process(config, "api-1", me("api-1"), key, identity.read_cluster_key(key_file))
     with (
         closing(Member(config, node, me(node.name), random=_ZeroTimeoutRandom())) as member,
         closing(_new_chunk_store(config, disk)) as chunks,
@@ -212,11 +212,11 @@ async def _wait_for_line() -> bool:
     return os.read(0, 1) == b"\n"
 
 
-def _was_used(apps: Apps) -> bool:
+def _was_used(apps: ApiComponents) -> bool:
     return bool(apps.counters.requests or apps.connections.open or apps.operator_connections.open)
 
 
-async def _wait_until_empty(apps: Apps, config: Config) -> None:
+async def _wait_until_empty(apps: ApiComponents, config: Config) -> None:
     """Wait until the store accepts writes, and delete its default bucket."""
     await apps.process.bucket_made.wait()
     # Poll, because no event signals that the disks are ready.
@@ -227,7 +227,7 @@ async def _wait_until_empty(apps: Apps, config: Config) -> None:
         await apps.operations.buckets.delete(DEFAULT_BUCKET, call)
 
 
-async def _open_ports(nursery: trio.Nursery, apps: Apps, ports: Ports) -> None:
+async def _open_ports(nursery: trio.Nursery, apps: ApiComponents, ports: Ports) -> None:
     """Start serving on duplicates of the listening sockets. A server closes its sockets, and the next store needs the
     same ports."""
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.core.access.permissions import POLICY_NAME
 from api.operator.admin.action import connect_to_cluster
 from chaos.bench.servers import ServerProcesses
@@ -42,7 +42,7 @@ class CallerTotals:
     """The totals over all rounds for one user. `cpu_s` is the CPU time of all server processes."""
 
     caller: str
-    access: Access
+    access: ConnectionSettings
     requests: int = 0
     took_s: float = 0
     cpu_s: float = 0
@@ -73,7 +73,7 @@ async def run(folder: Path, *, rounds: int, seconds: float) -> list[CallerTotals
     return costs
 
 
-async def _add_user(cluster: LocalCluster) -> Access:
+async def _add_user(cluster: LocalCluster) -> ConnectionSettings:
     user = {"name": "reader", "buckets": ["default"], "rights": ["read"]}
     key = msgspec.json.decode((await send_json(cluster.access(operator=True), "POST", "/users", user)).body)
     statements = [

@@ -63,10 +63,10 @@ def run(
         else:
             options = "--apis", str(default_api_count()), "--chunkds", "6"
             parts = [stack.enter_context(LocalCluster(folder / "cluster", *options))]
-        trio.run(partial(_measure_schemes, parts, size, rounds, seconds, done))
+        trio.run(partial(_measure_redundancy_schemes, parts, size, rounds, seconds, done))
 
 
-async def _measure_schemes(
+async def _measure_redundancy_schemes(
     parts: Sequence[LocalCluster], size: int, rounds: int, seconds: float, on_result: Callable[[SchemeResult], None]
 ) -> None:
     """Run the PUT, GET and degraded GET workloads.

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.client.endpoint import Access, with_environment_keys
+from api.client.endpoint import ConnectionSettings, with_environment_keys
 from chaos.bench.throughput import (
     SMALL_BYTES,
     MakeClient,
@@ -60,7 +60,7 @@ class Store(TargetBucket):
     stored: defaultdict[int, list[str]] = field(default_factory=lambda: defaultdict(list))
 
     @classmethod
-    def with_random_bucket(cls, name: str, access: Access) -> Self:
+    def with_random_bucket(cls, name: str, access: ConnectionSettings) -> Self:
         """Return a store with a random bucket name for this run. Does not create the bucket."""
         return cls(access, f"trilith-bench-{secrets.token_hex(4)}", s3=True, name=name)
 

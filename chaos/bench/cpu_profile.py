@@ -72,10 +72,10 @@ class Profiler:
         if perf.returncode:
             raise Refused("ProgramFailed", f"perf exited with code {perf.returncode}: {error.strip()}")
 
-    def cpu_shares_by_cause(self) -> dict[str, float]:
+    def cpu_fractions_by_category(self) -> dict[str, float]:
         """Return the fraction of the last recording's CPU time that falls into each category of `CAUSES`, such as
         Python, kernel or TLS."""
-        return compute_cause_shares(self._read_samples(f"--pid={self._pids}"), self._causes_by_address)
+        return compute_cpu_fractions_by_category(self._read_samples(f"--pid={self._pids}"), self._causes_by_address)
 
     def _read_samples(self, *filters: str) -> Counter[str]:
         options = "--stdio", "--quiet", "--sort=pid,dso,symbol", "--fields=sample,dso,symbol", "--field-separator=;"
@@ -93,7 +93,7 @@ def parse_report(report: str) -> Counter[str]:
     return samples
 
 
-def compute_cause_shares(samples: Counter[str], causes_by_address: Mapping[str, str]) -> dict[str, float]:
+def compute_cpu_fractions_by_category(samples: Counter[str], causes_by_address: Mapping[str, str]) -> dict[str, float]:
     """Return the fraction of the `perf` samples that falls into each category of `CAUSES`. `causes_by_address` maps
     address blocks without symbols to their categories.
 

@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 import msgspec
 from awscrt.checksums import crc32c
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, host_address, in_host_namespace, namespace_name, run_ip_command
 from chaos.harness.signing import Signer
@@ -118,7 +118,7 @@ def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> E
         return EdgeSpeeds(mb_s | {RESTARTED: median(restarted)}, crowd_s, transfers)
 
 
-def _time_concurrent_downloads(access: Access, clients: int, checksum: int) -> float:
+def _time_concurrent_downloads(access: ConnectionSettings, clients: int, checksum: int) -> float:
     """Download one uncached object with `clients` concurrent clients, and return the seconds until the last client
     finishes."""
     start = threading.Barrier(clients)
@@ -150,7 +150,7 @@ def _running_server(command: list[str], address: str, log: Path, **variables: st
 
 @contextmanager
 def _signed_request(
-    access: Access, host: str, key: str, body: bytes | None = None
+    access: ConnectionSettings, host: str, key: str, body: bytes | None = None
 ) -> Iterator[http.client.HTTPResponse]:
     method, path = "GET" if body is None else "PUT", f"/default/{key}"
     lines = Signer(access.access_key, access.secret_key, host).signature_headers(method, path, None).splitlines()
@@ -162,14 +162,14 @@ def _signed_request(
         yield response
 
 
-def _upload_random_object(access: Access, host: str, key: str, size: int) -> int:
+def _upload_random_object(access: ConnectionSettings, host: str, key: str, size: int) -> int:
     """Store random bytes, and return their checksum."""
     body = os.urandom(size)
     with _signed_request(access, host, key, body):
         return crc32c(body)
 
 
-def _time_download(access: Access, host: str, key: str, checksum: int | None) -> float:
+def _time_download(access: ConnectionSettings, host: str, key: str, checksum: int | None) -> float:
     """Download an object, verify `checksum` if it is given, and return the elapsed seconds."""
     buffer, found, began = memoryview(bytearray(MIB)), 0, time.perf_counter()
     with _signed_request(access, host, key) as response:

@@ -12,7 +12,7 @@ from random import Random
 import msgspec
 
 from api.edge.cache.fifo import S3Fifo
-from api.edge.cache.files import block_set
+from api.edge.cache.files import block_range_mask
 from api.edge.cache.store import CacheStore
 from chunkd.protocol.chunk_format import block_count
 from cluster.limits import GIB
@@ -102,7 +102,7 @@ async def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 2
         store = CacheStore(folder, chunks * max(chunk_bytes, 1 << 16))
         for _ in range(2 * chunks):
             chunk = store.hold(random.randbytes(32), chunk_bytes)
-            store.set_blocks(chunk, block_set(0, count))
+            store.set_blocks(chunk, block_range_mask(0, count))
             store.release(chunk)
         return tracemalloc.get_traced_memory()[0] * GIB // store.used_bytes
     finally:

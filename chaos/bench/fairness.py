@@ -19,7 +19,7 @@ from subprocess import PIPE
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from chaos.bench.throughput import SMALL_BYTES, Measurement
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -73,7 +73,7 @@ async def run(
         async with cluster.running():
             busy, single = [await _add_user(cluster, name) for name in ("busy", "single")]
             for load in loads:
-                found = await _measure_single_client(busy, single, load, connections, seconds)
+                found = await _measure_client_beside_busy_user(busy, single, load, connections, seconds)
                 if source is None:
                     own[load], is_fair = found, is_fair and not found.refused
                     say(f"{load}: {found}")
@@ -84,7 +84,7 @@ async def run(
     return is_fair
 
 
-async def _add_user(cluster: LocalCluster, name: str) -> Access:
+async def _add_user(cluster: LocalCluster, name: str) -> ConnectionSettings:
     """Create a user who owns a bucket of the same name with three objects, and return the user's credentials."""
     access = replace(cluster.access(), access_key=name, secret_key=os.urandom(20).hex())
     with Client(cluster.access(operator=True)) as client:
@@ -98,8 +98,8 @@ async def _add_user(cluster: LocalCluster, name: str) -> Access:
     return access
 
 
-async def _measure_single_client(
-    busy: Access, single: Access, load: str, connections: int, seconds: float
+async def _measure_client_beside_busy_user(
+    busy: ConnectionSettings, single: ConnectionSettings, load: str, connections: int, seconds: float
 ) -> FairnessResult:
     order = msgspec.json.encode((busy.endpoint, busy.secret_key, load, connections, WARM_UP_S + seconds))
     connection, latencies, counts = Connection(single, s3=True), list[float](), Counter[str]()
@@ -138,7 +138,7 @@ async def _try_request(connection: Connection, method: str, path: str, body: byt
     return status == 200
 
 
-async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
+async def _upload_slowly(access: ConnectionSettings, path: str, counts: Counter[str]) -> None:
     """Upload an object at 64 KiB a second, until the server closes the connection."""
     host = access.endpoint.removeprefix("http://")
     signature = Signer(access.access_key, access.secret_key, host).signature_headers("PUT", path, None, "")
@@ -159,14 +159,14 @@ async def _run_busy_user(endpoint: str, secret: str, load: str, connections: int
     Writes a space character to stdout when it starts, and the numbers of completed and refused requests when it
     finishes.
     """
-    access, counts = Access(endpoint, "busy", secret), Counter[str]()
+    access, counts = ConnectionSettings(endpoint, "busy", secret), Counter[str]()
     body = random.randbytes({"put": SMALL_BYTES, "large-put": LARGE_BYTES}.get(load, 0))
 
     async def client(number: int) -> None:
         connection, key = Connection(access, s3=True), {"get": "small", "large-get": "large"}.get(load, number)
         while True:
             if load == "slow-put":
-                await _slow_put(access, f"/busy/{key}", counts)
+                await _upload_slowly(access, f"/busy/{key}", counts)
             elif await _try_request(connection, "PUT" if body else "GET", f"/busy/{key}", body, counts):
                 continue
             await trio.sleep(random.uniform(1, 1.5))

@@ -64,7 +64,7 @@ async def _write_objects_sequentially(
         await client.commit(command, deadline=trio.current_time() + 60)
 
 
-def page_queries(keys: int) -> dict[str, str]:
+def listing_page_queries(keys: int) -> dict[str, str]:
     """Return the query string for each kind of listing page, for a bucket with `keys` keys."""
     middle = quote(numbered_key(keys // 2, keys), safe="")
     return {
@@ -84,7 +84,7 @@ async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[
             await create_filled_bucket(cluster.config, bucket, keys)
             say(f"{keys} keys loaded in {trio.current_time() - began:.0f} s")
         connection = Connection(cluster.access(), s3=True)
-        return [await _compare_page_latency(connection, kind, few, many, rounds) for kind in page_queries(few)]
+        return [await _compare_page_latency(connection, kind, few, many, rounds) for kind in listing_page_queries(few)]
 
 
 async def _compare_page_latency(connection: Connection, kind: str, few: int, many: int, rounds: int) -> str:
@@ -92,7 +92,9 @@ async def _compare_page_latency(connection: Connection, kind: str, few: int, man
     for _ in range(rounds):
         for bucket, keys in (("few", few), ("many", many)):
             took[bucket].append(
-                await measure_duration_s(send_checked(connection, "GET", f"/{bucket}?{page_queries(keys)[kind]}"))
+                await measure_duration_s(
+                    send_checked(connection, "GET", f"/{bucket}?{listing_page_queries(keys)[kind]}")
+                )
             )
     few_ms, many_ms = (1000 * statistics.median(took[bucket]) for bucket in ("few", "many"))
     return f"{kind:<22} {round(few_ms, 2):>8} ms  {round(many_ms, 2):>8} ms  ratio {round(many_ms / few_ms, 2)}"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.paths import object_path
 from chaos.bench.throughput import SMALL_BYTES, Operation, measure_throughput
@@ -28,7 +28,7 @@ class _RetryingClients:
     """Creates clients that retry like the AWS SDKs, and counts their refused requests and the connections that closed
     without a response."""
 
-    def __init__(self, access: Access) -> None:
+    def __init__(self, access: ConnectionSettings) -> None:
         self._access = access
         self._stored: list[int] = []  # the numbers in the keys of the objects stored so far
         self.refused = self.broken = 0

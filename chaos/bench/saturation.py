@@ -119,7 +119,7 @@ def make_put_commands(bucket: str, keys: Iterable[str], random: Random) -> list[
     return [*map(put, keys)]
 
 
-def setup_commands() -> Iterator[AnyCommand]:
+def cluster_setup_commands() -> Iterator[AnyCommand]:
     """Yield the commands that register the disks and create the buckets."""
     yield from map(RegisterDisk, _DISKS)
     yield from (CreateBucket(name, _OWNER, _SCHEME) for name in _BUCKET_IDS)
@@ -203,7 +203,7 @@ async def _measure_all_rounds(
         warming = _make_round_commands("put", count, random)[1]
         for site in sites:
             site.client = await stop.enter_async_context(connected_to_members(site.roles.config))
-            await site.commit(setup_commands(), in_flight=1)
+            await site.commit(cluster_setup_commands(), in_flight=1)
             await site.commit(warming)
         for name in [name for name in workloads for _ in range(rounds)]:
             before, commands = _make_round_commands(name, count, random)

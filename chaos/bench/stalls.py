@@ -71,7 +71,7 @@ class TimedRequest(NamedTuple):
     ended: float
 
 
-class CompletedWork(NamedTuple):
+class CompletedBackgroundWork(NamedTuple):
     """A completed run of background work: its start and end time on trio's clock, and the amount of work done."""
 
     began: float
@@ -98,7 +98,7 @@ class StallResult(msgspec.Struct, kw_only=True):
     unit: str
 
 
-type DoWork = Callable[[], Awaitable[CompletedWork]]
+type DoWork = Callable[[], Awaitable[CompletedBackgroundWork]]
 type Scenario = Callable[[ClusterProcesses, ScenarioSizes], AbstractAsyncContextManager[DoWork]]
 """A context manager factory that starts the cluster, prepares background work, and yields a function that performs the
 work. No work happens before that function is called."""
@@ -121,7 +121,9 @@ async def run(
                     )
 
 
-def summarize_latencies(name: str, requests: Sequence[TimedRequest], work: CompletedWork, disk_s: float) -> StallResult:
+def summarize_latencies(
+    name: str, requests: Sequence[TimedRequest], work: CompletedBackgroundWork, disk_s: float
+) -> StallResult:
     """Compute the latency statistics of all requests that overlap the background work.
 
     Raises RuntimeError if the clients did not run from the start of the work to its end.
@@ -151,14 +153,14 @@ def summarize_latencies(name: str, requests: Sequence[TimedRequest], work: Compl
 
 async def _run_work_under_load(
     target: TargetBucket, do_work: DoWork, folder: Path, warm_up_s: float
-) -> tuple[list[TimedRequest], CompletedWork, float]:
+) -> tuple[list[TimedRequest], CompletedBackgroundWork, float]:
     """Run the background work under client load.
 
     Returns the requests, the completed work, and the slowest sync of a test file in `folder` during the work.
     """
     requests: list[TimedRequest] = []
     stored: list[str] = []
-    work: CompletedWork | None = None
+    work: CompletedBackgroundWork | None = None
 
     async def client(number: int) -> None:
         put, get = (
@@ -194,17 +196,17 @@ async def _run_work_under_load(
 
 @asynccontextmanager
 async def _idle_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
-    async def wait() -> CompletedWork:
+    async def wait() -> CompletedBackgroundWork:
         began = trio.current_time()
         await trio.sleep(sizes.seconds)
-        return CompletedWork(began, trio.current_time(), 0, "")
+        return CompletedBackgroundWork(began, trio.current_time(), 0, "")
 
     async with roles.running():
         yield wait
 
 
 @asynccontextmanager
-async def _garbage_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
+async def _garbage_collection_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> AsyncIterator[DoWork]:
     """Prepare the garbage collection scenario.
 
     The measured work starts when the steward removes the references of deleted objects, and ends when no daemon stores
@@ -220,13 +222,13 @@ async def _garbage_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> As
                 target, paths, lambda connection, path: send_checked(connection, "DELETE", path)
             )
 
-        async def collect() -> CompletedWork:
+        async def collect() -> CompletedBackgroundWork:
             replicas = await count_replicas(nodes)
             _check_work_not_started(replicas, len(paths) * roles.config.copies)
             began = trio.current_time()
             roles.kill(STEWARD_NAME, signal.SIGCONT)
             await wait_for_replicas(nodes, 0)
-            return CompletedWork(began, trio.current_time(), replicas, "replicas deleted")
+            return CompletedBackgroundWork(began, trio.current_time(), replicas, "replicas deleted")
 
         yield collect
 
@@ -245,10 +247,12 @@ async def _snapshot_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> A
         await nursery.start(reader.channel.run)
         await reader.channel.wait_connected()
 
-        async def create_and_send() -> CompletedWork:
+        async def create_and_send() -> CompletedBackgroundWork:
             began = trio.current_time()
             await reader.read()
-            return CompletedWork(began, trio.current_time(), round(reader.received_bytes / MIB), "MiB created and sent")
+            return CompletedBackgroundWork(
+                began, trio.current_time(), round(reader.received_bytes / MIB), "MiB created and sent"
+            )
 
         yield create_and_send
         nursery.cancel_scope.cancel()
@@ -276,7 +280,7 @@ async def _repair_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> Asy
                 is_restoring = progress is not None and progress.step == "restoring"
                 return is_restoring or await count_replicas(nodes) > complete - chunks
 
-            async def restore() -> CompletedWork:
+            async def restore() -> CompletedBackgroundWork:
                 _check_work_not_started(await count_replicas(nodes), complete - chunks)
                 began = trio.current_time()
                 roles.kill(STEWARD_NAME, signal.SIGCONT)
@@ -284,14 +288,14 @@ async def _repair_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> Asy
                     began = trio.current_time()
                     await trio.sleep(POLL_S)
                 await wait_for_replicas(nodes, complete)
-                return CompletedWork(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
+                return CompletedBackgroundWork(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
 
             yield restore
 
 
 SCENARIOS: dict[str, Scenario] = {
     "idle": _idle_scenario,
-    "garbage": _garbage_scenario,
+    "garbage": _garbage_collection_scenario,
     "snapshot": _snapshot_scenario,
     "repair": _repair_scenario,
 }

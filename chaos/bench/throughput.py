@@ -16,7 +16,7 @@ from typing import Self
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.paths import object_path
 from chaos.bench.servers import ServerProcesses
@@ -169,7 +169,7 @@ class TargetBucket:
     """The bucket that a benchmark uses, through the REST API or the S3 API, together with the open connections to
     it."""
 
-    access: Access
+    access: ConnectionSettings
     bucket: str = "default"
     s3: bool = False
     timeout_s: float = 60.0
@@ -233,7 +233,7 @@ async def send_checked(connection: Connection, method: str, path: str, body: byt
     return response
 
 
-async def send_json(access: Access, method: str, path: str, value: object = None) -> Response:
+async def send_json(access: ConnectionSettings, method: str, path: str, value: object = None) -> Response:
     """Send a JSON request to the REST API or the operator API on a new connection, and return the response.
 
     Raises RuntimeError if the status is 300 or higher.

@@ -36,7 +36,7 @@ _TRACED_OBJECTS_MAX = 5000
 _SPACE_POLL_S = 0.5
 
 
-class TaskSpeed(msgspec.Struct):
+class BackgroundTaskSpeed(msgspec.Struct):
     """The duration of a background task.
 
     `times_fill` is the task's rate divided by the rate at which the clients stored the same objects.
@@ -63,9 +63,9 @@ class Report(msgspec.Struct, omit_defaults=True):
     fill_s: float
     files_per_object: float
     space_ratio: float
-    repair: TaskSpeed | None = None
-    deletion: TaskSpeed | None = None
-    space_back: TaskSpeed | None = None
+    repair: BackgroundTaskSpeed | None = None
+    deletion: BackgroundTaskSpeed | None = None
+    space_back: BackgroundTaskSpeed | None = None
     syncs_per_replica: float | None = None
 
 
@@ -86,7 +86,7 @@ async def run(folder: Path, phases: Collection[str], objects: int, say: Callable
         report = Report(objects, round(fill_s, 2), round(files, 4), round(space, 3))
         if "repair" in phases:
             say("replacing a disk")
-            report.repair = TaskSpeed.from_durations(await _measure_repair_s(roles, objects), fill_s)
+            report.repair = BackgroundTaskSpeed.from_durations(await _measure_repair_s(roles, objects), fill_s)
         if "free" in phases:
             say("deleting 90 % of the objects")
             report.deletion, report.space_back = await _measure_space_reclaim(roles, stored, fill_s)
@@ -109,12 +109,12 @@ async def _store_and_time_objects(roles: ClusterProcesses, sizes: Sequence[int])
 async def _measure_repair_s(roles: ClusterProcesses, objects: int) -> float:
     roles.kill(STEWARD_NAME, signal.SIGSTOP)
     await replace_disk(roles)
-    return await _resume_steward_and_wait(roles, objects)
+    return await _resume_steward_and_await_replicas(roles, objects)
 
 
 async def _measure_space_reclaim(
     roles: ClusterProcesses, stored: dict[str, int], fill_s: float
-) -> tuple[TaskSpeed, TaskSpeed]:
+) -> tuple[BackgroundTaskSpeed, BackgroundTaskSpeed]:
     """Delete 90 % of the objects, and measure the time until their chunks are deleted and until the space is freed.
 
     Afterwards, checks that the remaining objects can be read.
@@ -129,7 +129,7 @@ async def _measure_space_reclaim(
         await for_each_concurrently(
             target, stored.keys() - kept, lambda connection, path: send_checked(connection, "DELETE", path)
         )
-        deletion_s = await _resume_steward_and_wait(roles, len(kept))
+        deletion_s = await _resume_steward_and_await_replicas(roles, len(kept))
         deleted_at = trio.current_time()
         with trio.fail_after(WORK_S_MAX):
             while await used_bytes() > goal_bytes:  # noqa: ASYNC110 - polls the state of other processes
@@ -138,12 +138,12 @@ async def _measure_space_reclaim(
         await for_each_concurrently(
             target, kept, lambda connection, path: fetch_and_discard(connection, "GET", path, stored[path])
         )
-    return TaskSpeed.from_durations(deletion_s, fill_s * (1 - len(kept) / len(stored))), TaskSpeed.from_durations(
-        space_s, fill_s * _FREED_SPACE_SHARE
-    )
+    return BackgroundTaskSpeed.from_durations(
+        deletion_s, fill_s * (1 - len(kept) / len(stored))
+    ), BackgroundTaskSpeed.from_durations(space_s, fill_s * _FREED_SPACE_SHARE)
 
 
-async def _resume_steward_and_wait(roles: ClusterProcesses, objects: int) -> float:
+async def _resume_steward_and_await_replicas(roles: ClusterProcesses, objects: int) -> float:
     """Resume the steward, and return the seconds until the disks store the replicas of exactly `objects` objects."""
     async with connect_to_cluster(roles.config) as (_, nodes):
         roles.kill(STEWARD_NAME, signal.SIGCONT)

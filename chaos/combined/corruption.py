@@ -10,8 +10,8 @@ from typing import NamedTuple
 from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes, encode_header
 from chunkd.store.contents import Replica
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import PAGE_BYTES, MarkKind, parse_pack_id
-from chunkd.store.pack_reader import pack_ids, read_marks, read_pack_contents
+from chunkd.store.pack_format import PAGE_BYTES, PackLogEntryKind, parse_pack_id
+from chunkd.store.pack_reader import pack_ids, read_pack_contents, read_pack_log_entries
 from cluster.disk import Disk
 
 _HEADER_BYTES = 60
@@ -36,7 +36,8 @@ class CorruptedReplica(NamedTuple):
             if (pack := parse_pack_id(path.stem)) is None:
                 return found.st_ino == self.inode and not self._is_repaired()
             if any(
-                mark.record.offset == start and mark.fate != MarkKind.MOVED for mark in read_marks(Disk(), layout, pack)
+                mark.record.offset == start and mark.fate != PackLogEntryKind.MOVED
+                for mark in read_pack_log_entries(Disk(), layout, pack)
             ):
                 return False
             if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack_path(pack, ".index").exists():

@@ -13,7 +13,7 @@ import trio
 from chaos.combined.site import ABSENT_AFTER_S, ClusterUnderTest, wait_for_condition
 from chaos.faults.disk_errors import failing_system_calls
 from chaos.faults.harness import CLOCK_JUMPS_S
-from chaos.harness.network import LINK_BREAKS, LINK_SLOWDOWNS, LinkFault, hold_one_way
+from chaos.harness.network import LINK_BREAKS, LINK_SLOWDOWNS, LinkFault, stall_one_direction
 from chaos.harness.proxy import Proxy
 from cluster.exit_codes import RoleExit
 
@@ -64,7 +64,7 @@ async def inject_partition(site: ClusterUnderTest, rng: Random) -> None:
         return
     name = rng.choice(names)
     links = site.without_faults(site.roles.links_of(name, with_apis=name not in members or rng.random() < 0.5))
-    how, begin = rng.choice([*LINK_BREAKS.items(), ("stalled in one direction", hold_one_way)])
+    how, begin = rng.choice([*LINK_BREAKS.items(), ("stalled in one direction", stall_one_direction)])
     await _apply_link_fault(site, "partition", f"links of {name} {how}", links, begin, rng.uniform(1, 5), name)
 
 

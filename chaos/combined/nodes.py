@@ -22,7 +22,7 @@ async def add_or_remove_daemon(site: ClusterUnderTest, rng: Random) -> None:
     if len(site.daemon_names) <= CHUNKDS:
         with site.recording_fault("node", "a chunk daemon is added", []):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_start_added_daemon, site)
+                nursery.start_soon(_start_new_chunk_daemon, site)
                 await _run_node_command(site, "add")
                 nursery.cancel_scope.cancel()
         return
@@ -49,7 +49,7 @@ async def _drain_and_remove(site: ClusterUnderTest, name: str) -> None:
     await trio.to_thread.run_sync(process.wait)
 
 
-async def _start_added_daemon(site: ClusterUnderTest) -> None:
+async def _start_new_chunk_daemon(site: ClusterUnderTest) -> None:
     """Wait until a new chunk daemon appears in the configuration, and start its process, as a supervisor would."""
     # Polls until `trilith node add` has written the new daemon into the configuration.
     while len((config := load(site.roles.folder / FILE_NAME)).chunkd) == len(site.daemon_names):  # noqa: ASYNC110

@@ -13,7 +13,7 @@ from random import Random
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -32,7 +32,9 @@ class NotificationWorkload:
     The webhook listens on `host`, and rejects a share `rejected_share` of all requests.
     """
 
-    def __init__(self, access: Access, seed: int, rejected_share: float = 0.01, host: str = "127.0.0.1") -> None:
+    def __init__(
+        self, access: ConnectionSettings, seed: int, rejected_share: float = 0.01, host: str = "127.0.0.1"
+    ) -> None:
         self.webhook = Webhook(self._handle_webhook_request, host)
         self.acknowledged = 0
         self._access = access
@@ -49,7 +51,7 @@ class NotificationWorkload:
         """The number of distinct events that the webhook has accepted."""
         return sum(map(len, self._arrived.values()))
 
-    async def prepare(self, nursery: trio.Nursery, operator: Access) -> None:
+    async def prepare(self, nursery: trio.Nursery, operator: ConnectionSettings) -> None:
         """Start the webhook, and create the bucket, the notification target and the notification rule."""
         await nursery.start(self.webhook.run)
         connection = Connection(self._access)

@@ -89,7 +89,8 @@ async def inject_disk_wipe(site: ClusterUnderTest, rng: Random) -> None:
         return
     name = rng.choice(names)
     async with site.disk_lock:
-        with site.reserving(site.daemon_names):  # keeps faults away from the daemons, which must finish pending repairs
+        # Keeps faults away from the daemons, which must finish pending repairs.
+        with site.shielding_from_faults(site.daemon_names):
             is_expendable = await _wait_until_safe_to_wipe(site, name)
         if not is_expendable or name not in site.fault_candidates():
             return

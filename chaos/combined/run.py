@@ -77,7 +77,7 @@ FAULT_TIMEOUT_S = 2500.0
 for a disk replacement."""
 
 
-def unavailable_reason(kind: str) -> str | None:
+def fault_unavailable_reason(kind: str) -> str | None:
     """Return the reason why this machine cannot inject faults of this kind, or None if it can."""
     if kind != "disk":
         return None
@@ -113,7 +113,7 @@ async def run(
         large = ErasureCodingWorkload(site), RewriteWorkload(site), CompressionWorkload(site)
         for bucket in large:
             await bucket.store()
-        bank, backups = await _open_bank(site), BackupWorkload(site, site.directory.parent / "backup")
+        bank, backups = await _create_bank_workload(site), BackupWorkload(site, site.directory.parent / "backup")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.restart_crashed_processes)
             notified = NotificationWorkload(site.roles.access(), harness.run.seed)
@@ -141,7 +141,7 @@ async def run(
             await notified.check(RECOVERY_TIMEOUT_S, site.record_violation)
             await watched.check()
             await replicated.check(RECOVERY_TIMEOUT_S)
-            await _check_bank(site, bank)
+            await _check_bank_workload(site, bank)
             await check_history(harness)
             nursery.cancel_scope.cancel()
         return _finish_run(site, folder, began, minutes)
@@ -156,15 +156,15 @@ async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **opt
     async with ClusterUnderTest.running(folder, ",".join(kinds), **options) as site, trio.open_nursery() as nursery:
         harness, found = site.harness, site.harness.run
         nursery.start_soon(site.restart_crashed_processes)
-        bank, first_term = await _open_bank(site), (await harness.members.wait_for_leader()).term
+        bank, first_term = await _create_bank_workload(site), (await harness.members.wait_for_leader()).term
         async with trio.open_nursery() as loading:
             loading.start_soon(bank.run, found.clients, harness.interval_s)
-            with site.reserving(site.daemon_names):
+            with site.shielding_from_faults(site.daemon_names):
                 began = await _inject_faults(site, kinds, minutes, pauses)
             loading.cancel_scope.cancel()
         harness.say("waiting for the cluster to recover")
         await wait_recovered(site)
-        await _check_bank(site, bank)
+        await _check_bank_workload(site, bank)
         await check_history(harness)
         found.command, found.operations, found.keys = "transfers", len(bank.history), len(ACCOUNTS)
         found.increment_count("terms", (await harness.members.wait_for_leader()).term - first_term)
@@ -172,14 +172,14 @@ async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **opt
     return _finish_run(site, folder, began, minutes)
 
 
-async def _open_bank(site: ClusterUnderTest) -> BankWorkload:
+async def _create_bank_workload(site: ClusterUnderTest) -> BankWorkload:
     accesses = [site.roles.access(api=number) for number in range(APIS)]
     bank = BankWorkload(accesses, site.harness.run.seed, site.harness.load.progress)
     await bank.create_accounts()
     return bank
 
 
-async def _check_bank(site: ClusterUnderTest, bank: BankWorkload) -> None:
+async def _check_bank_workload(site: ClusterUnderTest, bank: BankWorkload) -> None:
     """Check the money transfers. After a violation, write their history next to the cluster's folder."""
     for violation in await bank.check():
         site.record_violation(violation)

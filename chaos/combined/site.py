@@ -17,7 +17,7 @@ from typing import Protocol, Self, Unpack
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.core.data.nodes import Nodes
 from api.operator.admin.action import connect_to_cluster
 from chaos.combined.corruption import CorruptedReplica
@@ -103,7 +103,7 @@ class WorkloadCluster(Protocol):
     @property
     def meta(self) -> Metadata: ...
 
-    def access(self, *, operator: bool = False, api: int = 0) -> Access: ...
+    def access(self, *, operator: bool = False, api: int = 0) -> ConnectionSettings: ...
 
     def disks(self) -> list[Path]:
         """Return the folders of all chunk daemons."""
@@ -172,7 +172,7 @@ class ClusterUnderTest:
     def directory(self) -> Path:
         return self.roles.folder
 
-    def access(self, *, operator: bool = False, api: int = 0) -> Access:
+    def access(self, *, operator: bool = False, api: int = 0) -> ConnectionSettings:
         return self.roles.access(operator=operator, api=api)
 
     def disks(self) -> list[Path]:
@@ -204,14 +204,14 @@ class ClusterUnderTest:
         found = InjectedFault(kind, description, trio.current_time())
         self.faults.append(found)
         try:
-            with self.reserving(parts):
+            with self.shielding_from_faults(parts):
                 yield
         finally:
             found.end = trio.current_time()
             self.harness.say(f"{kind}: {description}, {found.end - found.begin:.1f} s")
 
     @contextmanager
-    def reserving(self, parts: Sequence[Hashable]) -> Iterator[None]:
+    def shielding_from_faults(self, parts: Sequence[Hashable]) -> Iterator[None]:
         """Prevent new faults on the given processes or links until the context exits."""
         self._busy.update(parts)
         try:

@@ -25,7 +25,7 @@ from chaos.faults.harness import (
     RunLength,
     RunOptions,
     adjustable_clock_wrappers,
-    run_rounds,
+    run_fault_rounds,
     running_harness,
 )
 from chaos.harness.members import find_majority_leader
@@ -62,7 +62,7 @@ async def run(
     roles, began = ClusterProcesses(folder, wrap=adjustable_clock_wrappers(folder)), datetime.now(UTC)
     async with running_harness(roles, "clock", target, **options) as harness, trio.open_nursery() as nursery:
         nursery.start_soon(_monitor_state_time, harness)
-        found = await run_rounds(harness, extent, partial(_inject_clock_fault, harness, seconds))
+        found = await run_fault_rounds(harness, extent, partial(_inject_clock_fault, harness, seconds))
         objects = await list_objects(roles.access(), harness.load.bucket)
         found.violations += (
             ["the bucket's objects could not be listed after the clock faults"]
@@ -103,7 +103,7 @@ async def _inject_clock_fault(harness: Harness[ClusterProcesses], seconds: float
     await harness.wait_recovered()
     ended = trio.current_time()
     if target != "restart":
-        harness.run.add_sample("terms", await harness.terms_since(leader))
+        harness.run.add_sample("terms", await harness.raft_terms_since(leader))
     harness.run.add_sample("served_share", harness.load.progress.available_share(began, ended))
     harness.say(f"{number + 1}: clock fault `{target}`, shifted by {jump_s:+g} s on {', '.join(names)}")
     return began

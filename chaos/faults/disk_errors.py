@@ -21,7 +21,7 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import FaultSkipped, Harness, RunLength, RunOptions, run_rounds, running_harness
+from chaos.faults.harness import FaultSkipped, Harness, RunLength, RunOptions, run_fault_rounds, running_harness
 from chaos.harness.processes import ClusterProcesses
 from chaos.load.run_log import RunResult
 from cluster.exit_codes import RoleExit
@@ -55,7 +55,7 @@ async def run(folder: Path, target: str, fault: SyscallFault, **options: Unpack[
     if shutil.which("strace") is None:
         raise RuntimeError("strace is needed: apt-get install strace")
     async with running_harness(ClusterProcesses(folder), f"{fault.call} {fault.error}", target, **options) as harness:
-        found = await run_rounds(
+        found = await run_fault_rounds(
             harness, RunLength(fault.last - fault.first + 1), partial(_inject_syscall_failure, harness, fault)
         )
     if not found.faults and not found.violations:

@@ -32,7 +32,7 @@ import trio
 from api.client.names import Name
 from api.client.paths import object_path
 from api.client.terminal import unwrap_interrupt
-from chaos.faults.harness import Harness, RunLength, run_rounds, running_harness
+from chaos.faults.harness import Harness, RunLength, run_fault_rounds, running_harness
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.processes import ClusterProcesses
 from chaos.harness.termination import Terminated, run_until_sigterm
@@ -198,7 +198,7 @@ def _create_cluster(folder: Path, target: str, file_system: str) -> tuple[Cluste
     return roles, disks
 
 
-async def _run_rounds_and_unmount(
+async def _inject_faults_and_unmount(
     roles: ClusterProcesses, disks: _SmallFileSystems, target: str, extent: RunLength, seed: int, clients: int
 ) -> RunResult:
     try:
@@ -206,7 +206,9 @@ async def _run_rounds_and_unmount(
             roles, "full disk", target, seed=seed, clients=clients, say=_print_progress
         ) as harness:
             fills = _FullDiskInjector(harness, roles, disks)
-            return await run_rounds(harness, extent, fills.fill_all_disks if target == "all" else fills.fill_one_disk)
+            return await run_fault_rounds(
+                harness, extent, fills.fill_all_disks if target == "all" else fills.fill_one_disk
+            )
     finally:
         disks.unmount()
 
@@ -374,7 +376,7 @@ def main() -> None:
         with unwrap_interrupt():
             run = trio.run(
                 run_until_sigterm,
-                partial(_run_rounds_and_unmount, roles, disks, target, extent, int(seed), int(clients)),
+                partial(_inject_faults_and_unmount, roles, disks, target, extent, int(seed), int(clients)),
             )
     except (Terminated, KeyboardInterrupt):
         sys.exit(1)

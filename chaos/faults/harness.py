@@ -2,7 +2,7 @@
 the run.
 
 `chaos.combined` injects these faults concurrently. Each other module of this package is a preset, which chooses a
-cluster, the targets and additional checks, and has `run_rounds` inject its faults one after another. The cluster
+cluster, the targets and additional checks, and has `run_fault_rounds` inject its faults one after another. The cluster
 recovers fully between two rounds, so that each fault is measured separately. A fault can miss its target, for example
 if the member that was hit had just lost the leadership. Such a fault is counted as `missed` and repeated.
 """
@@ -191,7 +191,7 @@ class Harness[C: LocalCluster | ClusterProcesses]:
             await self.cluster.wait_all_up()
         await self.members.wait_until_all_follow_leader()
 
-    async def terms_since(self, leader: MemberStatus) -> int:
+    async def raft_terms_since(self, leader: MemberStatus) -> int:
         """Return the number of Raft terms that have begun since the status `leader` was taken."""
         return (await self.members.wait_for_leader()).term - leader.term
 
@@ -244,7 +244,7 @@ def _clock_file(folder: Path, name: str) -> Path:
     return folder.parent / f"clock-{name}"
 
 
-async def run_rounds(harness: Harness[Any], extent: RunLength, inject: InjectRound) -> RunResult:
+async def run_fault_rounds(harness: Harness[Any], extent: RunLength, inject: InjectRound) -> RunResult:
     """Inject faults under load until `extent` is reached, then read all keys, check the history, and return the result.
 
     If the cluster does not recover or accepts no more writes, the run stops with a violation.
@@ -258,7 +258,7 @@ async def run_rounds(harness: Harness[Any], extent: RunLength, inject: InjectRou
             while not extent.is_reached(len(rounds), trio.current_time() - began):
                 with trio.fail_after(FAULT_TIMEOUT_S):
                     await load.progress.wait_for_write_begun_after(trio.current_time())
-                    rounds.append(await inject_until_hit(inject, len(rounds), run))
+                    rounds.append(await repeat_fault_until_effective(inject, len(rounds), run))
         except trio.TooSlowError:
             harness.record_violation(
                 f"fault {len(rounds) + 1}: the cluster did not recover or accept writes before the timeout"
@@ -293,7 +293,7 @@ async def check_history(harness: Harness[Any]) -> None:
     run.violations = verdict.find_violations(load)
 
 
-async def inject_until_hit(inject: InjectRound, number: int, run: RunResult) -> tuple[float, bool]:
+async def repeat_fault_until_effective(inject: InjectRound, number: int, run: RunResult) -> tuple[float, bool]:
     """Repeat a fault until it hits its target. Return the time at which it began, and False if it was skipped.
 
     Raises RuntimeError after `MISSED_MAX` misses.

@@ -10,7 +10,7 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import Harness, RunLength, RunOptions, run_rounds, running_harness
+from chaos.faults.harness import Harness, RunLength, RunOptions, run_fault_rounds, running_harness
 from chaos.harness.local_cluster import LocalCluster
 from chaos.load.run_log import SILENCE_SAMPLE, RunResult
 
@@ -30,7 +30,7 @@ async def run(
     """
     large = target not in ("leader", "follower") if large is None else large
     async with running_harness(LocalCluster(folder), "kill", target, large=large, **options) as harness:
-        return await run_rounds(harness, extent, partial(_inject_kill, harness))
+        return await run_fault_rounds(harness, extent, partial(_inject_kill, harness))
 
 
 async def _inject_kill(harness: Harness[LocalCluster], number: int) -> float | None:
@@ -41,7 +41,7 @@ async def _inject_kill(harness: Harness[LocalCluster], number: int) -> float | N
         killed = trio.current_time()
         silence = await harness.wait_for_writes_to_resume(killed)
     await harness.wait_recovered()
-    terms = await harness.terms_since(leader)
+    terms = await harness.raft_terms_since(leader)
     if not is_hit or (leader.name in victims and terms == 0):
         return None
     harness.run.add_sample(SILENCE_SAMPLE, silence)

@@ -17,8 +17,8 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import Harness, RunLength, RunOptions, run_rounds, running_harness
-from chaos.harness.network import LINK_BREAKS, LINK_SLOWDOWNS, LinkFault, ProxiedCluster, hold_one_way
+from chaos.faults.harness import Harness, RunLength, RunOptions, run_fault_rounds, running_harness
+from chaos.harness.network import LINK_BREAKS, LINK_SLOWDOWNS, LinkFault, ProxiedCluster, stall_one_direction
 from chaos.harness.proxy import CORRUPTION_KINDS, InjectedCorruption, Proxy
 from chaos.load.leader_monitor import LeaderMonitor
 from chaos.load.run_log import SILENCE_SAMPLE, RunResult
@@ -59,7 +59,7 @@ async def run(
             moment, recovered = await _inject_network_fault(harness, monitor, seconds, number)
             return moment
 
-        found = await run_rounds(harness, extent, inject)
+        found = await run_fault_rounds(harness, extent, inject)
         led_s, unled_s = monitor.seconds_with_and_without_leader(began, recovered)
         if led_s + unled_s:
             found.add_sample("run_led_share", led_s / (led_s + unled_s))
@@ -104,7 +104,7 @@ async def _inject_network_fault(
     recovered = trio.current_time()
     led_s, unled_s = monitor.seconds_with_and_without_leader(began, recovered)
     run.add_sample("whole_again_s", recovered - healed)
-    run.add_sample("terms", await harness.terms_since(leader))
+    run.add_sample("terms", await harness.raft_terms_since(leader))
     run.add_sample("unled_s", unled_s)
     if led_s + unled_s:
         run.add_sample("led_share", led_s / (led_s + unled_s))
@@ -142,7 +142,7 @@ def _start_network_fault(
                 (f"no messages from {leader}", [(leader, other) for other in followers]),
                 (f"no messages to {leader}", [(other, leader) for other in followers]),
             )[number % 4]
-            links, change = [network.links[pair] for pair in pairs], hold_one_way
+            links, change = [network.links[pair] for pair in pairs], stall_one_direction
         case "partial":
             links, (how, change) = network.links_between([leader], [first]), rng.choice([*LINK_BREAKS.items()])
             what = f"links between {leader} and {first} {how}"

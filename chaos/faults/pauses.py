@@ -15,7 +15,7 @@ from typing import Unpack
 
 import trio
 
-from chaos.faults.harness import Harness, RunLength, RunOptions, run_rounds, running_harness
+from chaos.faults.harness import Harness, RunLength, RunOptions, run_fault_rounds, running_harness
 from chaos.harness.local_cluster import LocalCluster
 from chaos.load.run_log import SILENCE_SAMPLE, RunResult
 from metaraft.protocol.messages import MemberStatus
@@ -41,7 +41,7 @@ async def run(
     """Repeatedly pause and resume processes of a new cluster in `folder`, rotating through the durations in
     `seconds`."""
     async with running_harness(LocalCluster(folder), "pause", target, large=target == "chunkd", **options) as harness:
-        return await run_rounds(harness, extent, partial(_inject_pause, harness, seconds))
+        return await run_fault_rounds(harness, extent, partial(_inject_pause, harness, seconds))
 
 
 async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[float], number: int) -> float | None:

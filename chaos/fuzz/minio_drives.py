@@ -108,7 +108,11 @@ class DriveFuzzer:
         contents = {}
         for at in holders if is_forged or random.random() < 0.5 else [random.choice(holders)]:
             raw = (self._folders[at] / path).read_bytes()
-            contents[at] = _forge_file(Random(seed), raw) if is_forged else mutate_bytes(Random(seed), raw, _TOKENS)
+            contents[at] = (
+                _corrupt_with_valid_checksum(Random(seed), raw)
+                if is_forged
+                else mutate_bytes(Random(seed), raw, _TOKENS)
+            )
         return CorruptFileCase(
             path, contents, is_forged or (path.startswith(MINIO_SYSTEM_FOLDER) and not path.endswith("xl.meta"))
         )
@@ -233,7 +237,7 @@ def pack_xl_meta(items: list[Any], inline: bytes) -> bytes:
     return b"XL2 \1\0\3\0\xc6" + len(raw).to_bytes(4) + raw + b"\xce" + xxh64_intdigest(raw).to_bytes(8)[4:] + inline
 
 
-def _forge_file(random: Random, raw: bytes) -> bytes:
+def _corrupt_with_valid_checksum(random: Random, raw: bytes) -> bytes:
     with contextlib.suppress(*UNDECODABLE):
         if raw.startswith(b"XL2 \1\0\3\0"):
             items, inline = unpack_xl_meta(raw)

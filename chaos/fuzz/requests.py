@@ -16,7 +16,7 @@ from urllib.parse import quote_from_bytes, urlsplit
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.signing_key import format_error_time
 from api.runtime.http.messages import parse_headers
 from chaos.fuzz.examples import (
@@ -82,7 +82,9 @@ class RequestFuzzer:
     With `documents`, it generates only S3 requests with XML bodies.
     """
 
-    def __init__(self, ports: Access, operator: Access, seed: int, *, documents: bool = False) -> None:
+    def __init__(
+        self, ports: ConnectionSettings, operator: ConnectionSettings, seed: int, *, documents: bool = False
+    ) -> None:
         self._ports = {False: ports, True: operator}
         self._seed = seed
         self._documents = documents

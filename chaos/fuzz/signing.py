@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping
 from functools import lru_cache
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
@@ -31,7 +31,7 @@ _cached_signing_key = lru_cache(derive_signing_key)
 class RequestSigner:
     """Signs one request with the current time, for the service `s3`, `iam` or `sts`."""
 
-    def __init__(self, access: Access, service: str) -> None:
+    def __init__(self, access: ConnectionSettings, service: str) -> None:
         now = time.time()
         self.timestamp = format_timestamp(now)
         self._scope = Scope(self.timestamp[:8], "us-east-1", service)

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import httptools
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.signing import Signer
 
 _READ_BYTES = 256 * 1024
@@ -88,7 +88,7 @@ class Connection:
     streamed body.
     """
 
-    def __init__(self, access: Access, *, timeout_s: float = 60.0, s3: bool = False) -> None:
+    def __init__(self, access: ConnectionSettings, *, timeout_s: float = 60.0, s3: bool = False) -> None:
         url = urlsplit(access.endpoint)
         self._host, self._port = url.hostname or "", url.port or 80
         host = f"{self._host}:{self._port}"

@@ -16,7 +16,7 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import Access, find_access
+from api.client.endpoint import ConnectionSettings, find_access
 from api.client.http import Client, decode
 from chaos.harness.members import RECOVERY_TIMEOUT_S
 from cluster.config import FILE_NAME, Config, load
@@ -103,7 +103,7 @@ class LocalCluster:
         """The cluster's current configuration, read from cluster.toml."""
         return load(self.folder / FILE_NAME)
 
-    def access(self, *, operator: bool = False) -> Access:
+    def access(self, *, operator: bool = False) -> ConnectionSettings:
         """Return the root key and the endpoint of the object port, or of the operator port if `operator` is true."""
         return find_access(str(self.folder), None, operator=operator)
 

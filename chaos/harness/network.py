@@ -26,7 +26,7 @@ type LinkFault = Callable[[Proxy], None]
 """A function that starts a fault on a link. `Proxy.heal` ends the fault."""
 
 
-def hold_one_way(link: Proxy) -> None:
+def stall_one_direction(link: Proxy) -> None:
     """Stall the data that the connecting node sends on a link, while data in the other direction still passes."""
     link.forward.hold()
 

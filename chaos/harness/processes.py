@@ -18,7 +18,7 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from cluster import identity
 from cluster.config import FILE_NAME, Config, dump, load, role_of
@@ -225,10 +225,10 @@ class ClusterProcesses:
         pages = int(Path(f"/proc/{self.processes[name].pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
-    def access(self, *, operator: bool = False, api: int = 0) -> Access:
+    def access(self, *, operator: bool = False, api: int = 0) -> ConnectionSettings:
         """Return the root key and the endpoint of API process number `api`: its object port, or its operator port if
         `operator` is true."""
         node = self.config.api[api]
         keys = identity.read_credentials(self.config.path(self.config.identity.credentials))
         listen = node.operator_listen if operator else node.object_listen
-        return Access(f"http://{listen}", keys.access_key, keys.secret_key, directory=self.folder)
+        return ConnectionSettings(f"http://{listen}", keys.access_key, keys.secret_key, directory=self.folder)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.paths import bucket_path, object_path
 from chaos.harness.http_client import Connection, ConnectionFailed, RequestNotSent, Response
@@ -84,7 +84,7 @@ class BankWorkload:
     `counts` has the number of events of each kind. Each acknowledged write is reported to `progress`.
     """
 
-    def __init__(self, accesses: Sequence[Access], seed: int, progress: WriteTimeline) -> None:
+    def __init__(self, accesses: Sequence[ConnectionSettings], seed: int, progress: WriteTimeline) -> None:
         self.history: list[Transaction] = []
         self.counts = Counter[str]()
         self._violations: list[str] = []

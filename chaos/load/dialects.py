@@ -9,7 +9,7 @@ from xml.etree.ElementTree import fromstring
 import msgspec
 
 from api.client import paths
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.protocols.rest.schema import ObjectPage
 from api.protocols.s3.protocol.errors import STATUS
@@ -31,7 +31,7 @@ class RestDialect:
     def __init__(self, bucket: str) -> None:
         self._bucket = bucket
 
-    def new_connection(self, access: Access) -> Connection:
+    def new_connection(self, access: ConnectionSettings) -> Connection:
         return Connection(access)
 
     def object_path(self, key: str) -> str:
@@ -75,7 +75,7 @@ class S3Dialect(RestDialect):
     """Builds requests and parses responses for the S3 API."""
 
     @override
-    def new_connection(self, access: Access) -> Connection:
+    def new_connection(self, access: ConnectionSettings) -> Connection:
         return Connection(access, s3=True)
 
     @override

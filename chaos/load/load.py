@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Mapping
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection, ConnectionFailed, RequestNotSent, Response
 from chaos.load.contents import ContentRegistry
 from chaos.load.dialects import ListingPage, RestDialect
@@ -70,7 +70,7 @@ class ClientLoad:
 
     def __init__(
         self,
-        *accesses: Access,
+        *accesses: ConnectionSettings,
         clients: int,
         keys: int,
         seed: int,

@@ -4,13 +4,13 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.paths import bucket_path
 from api.protocols.rest.schema import ObjectEntry, ObjectPage
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 
-async def list_objects(access: Access, bucket: str) -> list[ObjectEntry] | None:
+async def list_objects(access: ConnectionSettings, bucket: str) -> list[ObjectEntry] | None:
     """Return all objects of a bucket, or None if a request fails."""
     objects: list[ObjectEntry] = []
     query = ""
@@ -23,7 +23,7 @@ async def list_objects(access: Access, bucket: str) -> list[ObjectEntry] | None:
     return None
 
 
-async def get_json(access: Access, path: str) -> dict[str, Any] | None:
+async def get_json(access: ConnectionSettings, path: str) -> dict[str, Any] | None:
     """GET a path and return the decoded JSON response, or None if the request fails."""
     connection = Connection(access)
     try:

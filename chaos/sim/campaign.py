@@ -22,7 +22,7 @@ from cluster.text import plural
 FAULT_PREFIX = "fault: "
 
 
-class Tally(msgspec.Struct, frozen=True, omit_defaults=True):
+class SeedBatchResults(msgspec.Struct, frozen=True, omit_defaults=True):
     """The combined results of several seeds, stored as one JSON line in the `--tally` file.
 
     `broken` maps each failed seed to its violation. `digests` maps each seed of the whole-product simulator to the
@@ -40,7 +40,7 @@ class Tally(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _encode = msgspec.json.Encoder().encode
-_decode = msgspec.json.Decoder(Tally).decode
+_decode = msgspec.json.Decoder(SeedBatchResults).decode
 
 
 def run(
@@ -50,7 +50,7 @@ def run(
     until: float = math.inf,
     echo: Callable[[str], None],
     **options: float,
-) -> Tally:
+) -> SeedBatchResults:
     """Run the simulator with each seed, and return the combined results.
 
     No new seed starts after the `time.monotonic` value `until`, but at least one seed runs. The simulator is called
@@ -72,7 +72,9 @@ def run(
             broken[str(seed)] = outcome.broken
             echo(failure_report(outcome, transcript))
     cpu_s = time.process_time() - began
-    return Tally(min(done), max(done), len(done), virtual_s / 3600, cpu_s, dict(sorted(counts.items())), broken)
+    return SeedBatchResults(
+        min(done), max(done), len(done), virtual_s / 3600, cpu_s, dict(sorted(counts.items())), broken
+    )
 
 
 def failure_report(outcome: Outcome, transcript: Transcript) -> str:
@@ -83,7 +85,7 @@ def failure_report(outcome: Outcome, transcript: Transcript) -> str:
 
 def run_in_parallel(
     first: int, last: int, jobs: int, options: list[str], echo: Callable[[str], None], simulator: str = "sim"
-) -> Tally:
+) -> SeedBatchResults:
     """Run the seeds from `first` to `last` in several processes, and return the combined results.
 
     `options` are passed to the `chaos` subcommand that `simulator` names. All processes use the same hash seed, because
@@ -108,10 +110,10 @@ def run_in_parallel(
         if not output:
             raise RuntimeError(f"a simulator process exited with code {process.returncode} and printed no result")
         tallies.append(_decode(output))
-    return sum_tallies(tallies)
+    return sum_batch_results(tallies)
 
 
-def sum_tallies(tallies: Iterable[Tally]) -> Tally:
+def sum_batch_results(tallies: Iterable[SeedBatchResults]) -> SeedBatchResults:
     """Add up the results of several batches of seeds."""
     tallies = list(tallies)
     counts: Counter[str] = Counter()
@@ -119,7 +121,7 @@ def sum_tallies(tallies: Iterable[Tally]) -> Tally:
     for tally in tallies:
         counts.update(tally.counts)
         broken.update(tally.broken)
-    return Tally(
+    return SeedBatchResults(
         first_seed=min(tally.first_seed for tally in tallies),
         last_seed=max(tally.last_seed for tally in tallies),
         seeds=sum(tally.seeds for tally in tallies),
@@ -131,17 +133,17 @@ def sum_tallies(tallies: Iterable[Tally]) -> Tally:
     )
 
 
-def encode_tally(tally: Tally) -> bytes:
+def encode_batch_results(tally: SeedBatchResults) -> bytes:
     """Encode the combined results of several seeds as one JSON line for the `--tally` file."""
     return _encode(tally) + b"\n"
 
 
-def sum_tally_file(file: Path) -> Tally:
+def sum_results_file(file: Path) -> SeedBatchResults:
     """Read a `--tally` file, which has the results of one batch of seeds per line, and return their sum."""
-    return sum_tallies(_decode(line) for line in file.read_bytes().splitlines())
+    return sum_batch_results(_decode(line) for line in file.read_bytes().splitlines())
 
 
-def format_report(tally: Tally) -> str:
+def format_report(tally: SeedBatchResults) -> str:
     """Format the combined results of several seeds as a readable report."""
     faults = {
         name.removeprefix(FAULT_PREFIX): count for name, count in tally.counts.items() if name.startswith(FAULT_PREFIX)

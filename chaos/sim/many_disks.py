@@ -15,7 +15,7 @@ import trio
 from api.core.data.nodes import Nodes
 from api.core.data.writer import StoredBody
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.garbage_round import RoundTally
+from api.steward.garbage_round import GarbageRoundCounts
 from api.steward.horizon import Horizon
 from api.steward.orphans import OrphanSweep
 from api.steward.process import run_maintenance_workers
@@ -71,7 +71,7 @@ class _CountingState(SimulatedMetadata):
         return found
 
 
-class Site:
+class ManyDisksCluster:
     """A simulated cluster with `disks` chunk daemons and the metadata. It uses the product's default timings."""
 
     def __init__(self, world: World, disks: int) -> None:
@@ -101,10 +101,10 @@ class Site:
             nursery.cancel_scope.cancel()
 
 
-def run_on_simulated_site(disks: int, play: Callable[[Site], Awaitable[None]]) -> None:
+def run_on_simulated_cluster(disks: int, play: Callable[[ManyDisksCluster], Awaitable[None]]) -> None:
     """Run `play` in virtual time on a new simulated cluster with `disks` disks."""
     world = World(0, Transcript(), VirtualClock())
-    run_world(world, lambda _nursery: play(Site(world, disks)))
+    run_world(world, lambda _nursery: play(ManyDisksCluster(world, disks)))
 
 
 def measure_costs(disks: int, objects: int) -> list[Cost]:
@@ -113,12 +113,12 @@ def measure_costs(disks: int, objects: int) -> list[Cost]:
     Raises RuntimeError if a background task of the steward leaves work undone.
     """
     costs: list[Cost] = []
-    run_on_simulated_site(disks, lambda site: _Measurement(site, objects, costs).run())
+    run_on_simulated_cluster(disks, lambda site: _Measurement(site, objects, costs).run())
     return costs
 
 
 class _Measurement:
-    def __init__(self, site: Site, objects: int, costs: list[Cost]) -> None:
+    def __init__(self, site: ManyDisksCluster, objects: int, costs: list[Cost]) -> None:
         self._site = site
         self._keys = [f"{number:08}" for number in range(objects)]
         self._costs = costs
@@ -129,7 +129,7 @@ class _Measurement:
                 await trio.sleep(IDLE_S)
             await self._measure_requests(meta, nodes, nursery)
         async with self._site.start_process("steward") as (meta, nodes, _):
-            await self._measure_steward_passes(meta, nodes)
+            await self._measure_steward_tasks(meta, nodes)
         async with self._site.start_process("steward") as (meta, nodes, nursery):
             nursery.start_soon(run_maintenance_workers, self._site.world.config, "steward", meta, nodes)
             await trio.sleep(IDLE_S / 2)
@@ -158,7 +158,7 @@ class _Measurement:
                 await self._for_all_keys(request)
         await trio.sleep(1)  # lets the late acknowledgements arrive
 
-    async def _measure_steward_passes(self, meta: MetadataClient, nodes: Nodes) -> None:
+    async def _measure_steward_tasks(self, meta: MetadataClient, nodes: Nodes) -> None:
         timings, chunks = self._site.world.config.timings, len(self._keys)
         epoch = (await _commit(meta, AcquireLease("steward", 0))).epoch
         reconciler = Reconciler(meta, nodes, timings)
@@ -172,7 +172,7 @@ class _Measurement:
             for node in nodes.up():
                 await OrphanSweep(meta, nodes, timings).sweep(node)
         await self._for_all_keys(lambda key: _commit(meta, DeleteObject("b", key)))
-        horizon, tally = Horizon(0), RoundTally()
+        horizon, tally = Horizon(0), GarbageRoundCounts()
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measure("garbage collection", "chunk", chunks):
             for name in ("first", "second"):  # the first round only removes the references

@@ -19,7 +19,7 @@ from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate_chunks import run_world
-from chaos.sim.speeds.clients import SimulatedSite, TimedChunkClient, TimedMetadataClient, decoding_without_bytes
+from chaos.sim.speeds.clients import SharedHardware, TimedChunkClient, TimedMetadataClient, decoding_without_bytes
 from chaos.sim.speeds.contents import CODED_MIX, DISK_FILES, REPLICATED_MIX, PaddedRows, fill_cluster
 from chaos.sim.speeds.hardware import Device, Drive, Host
 from chaos.sim.speeds.load import Load
@@ -89,7 +89,7 @@ class _DiskLossRun:
             drives[node.name] = Drive(self._hosts[host])
         configured = tuple(daemon.node for daemon in self._daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(), limits=Limits())
-        self._site = SimulatedSite(drives, PaddedRows(), self._record_copy)
+        self._site = SharedHardware(drives, PaddedRows(), self._record_copy)
         self._state = SimulatedMetadata(world, lambda _keys, _command: None, rows=self._site.rows)
         self._lacking: set[bytes] = set()
         self._added_at: list[float] = []

@@ -9,7 +9,7 @@ from chaos.sim.cluster.cluster import Cluster
 from chaos.sim.cluster.environment import SCRIPTED_SIZE
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import START_S, World
-from chaos.sim.faults.schedule import SCENARIOS, Faults
+from chaos.sim.faults.schedule import SCENARIOS, RaftFaultInjector
 from chaos.sim.oracle.invariants import Violation
 
 WARM_UP_S = 1.5
@@ -48,7 +48,7 @@ def simulate_scenario(name: str, seed: int) -> Outcome:
 
 def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] = SCENARIOS) -> Outcome:
     """Run a new cluster without faults, then with faults for `seconds`, and then until it has recovered."""
-    world, faults = cluster.world, Faults(cluster, scenarios)
+    world, faults = cluster.world, RaftFaultInjector(cluster, scenarios)
 
     def run() -> None:
         world.run(WARM_UP_S)

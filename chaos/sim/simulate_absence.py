@@ -47,12 +47,12 @@ class _AbsenceScenario:
         self._away, *self._others = cluster.members.values()
 
     def run(self) -> None:
-        self._return_by_log()
-        self._return_by_snapshot()
+        self._check_catch_up_from_log()
+        self._check_catch_up_from_snapshot()
         self._cluster.heal_and_check()
 
-    def _return_by_log(self) -> None:
-        self._set_allowance(_LARGE_ALLOWANCE)
+    def _check_catch_up_from_log(self) -> None:
+        self._set_retention_limits(_LARGE_ALLOWANCE)
         self._expect_within("no leader is elected", lambda: self._cluster.agreed_leader() is not None)
         self._away.kill(power_cut=False)
         self._cluster.world.run(STEP_S)
@@ -66,26 +66,26 @@ class _AbsenceScenario:
         self._away.start()
         self._expect_catch_up(snapshots=0)
 
-    def _return_by_snapshot(self) -> None:
+    def _check_catch_up_from_snapshot(self) -> None:
         self._away.kill(power_cut=False)
-        self._set_allowance(_SMALL_ALLOWANCE)
+        self._set_retention_limits(_SMALL_ALLOWANCE)
         self._cluster.world.run(STEP_S)
         self._expect_log_compaction("the log is retained beyond the retention allowance")
-        self._set_allowance(_LARGE_ALLOWANCE)
+        self._set_retention_limits(_LARGE_ALLOWANCE)
         self._expect_log_compaction("the log is retained for a member that needs a snapshot anyway")
-        self._set_allowance(_SMALL_ALLOWANCE)
+        self._set_retention_limits(_SMALL_ALLOWANCE)
         self._cluster.verify_extra_s = 2 * STEP_S
         self._away.start()
         self._expect_within(
             "no snapshot was created for the returning member", lambda: self._counts["snapshots made"] > 0
         )
         self._expect_log_compaction("a slow snapshot transfer retains more log than the limit allows", 2 * STEP_S)
-        self._set_allowance(_LARGE_ALLOWANCE)
+        self._set_retention_limits(_LARGE_ALLOWANCE)
         self._expect_catch_up(snapshots=1)
         if not self._counts["snapshots begun by followers"]:
             raise Violation("retention", "only the leader sent snapshots, although a follower was up to date")
 
-    def _set_allowance(self, allowance: RetentionLimits) -> None:
+    def _set_retention_limits(self, allowance: RetentionLimits) -> None:
         self._cluster.allowances = dict.fromkeys(self._cluster.slots, allowance)
 
     def _expect_log_compaction(self, failure_message: str, seconds: float = TIMEOUT_S) -> None:

@@ -37,14 +37,14 @@ def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
 
 
 async def _run_scenario(world: World) -> None:
-    if (share := await _measure_copy_share(world, [Drive(Host())])) < 0.95:
+    if (share := await _measure_copy_time_fraction(world, [Drive(Host())])) < 0.95:
         world.fail("idle disk", f"background work got only {share:.0%} of an idle disk's time")
     for clients, pause_s in ((2, 0.0), (1, 0.001)):
         drive = Drive(Host())
         async with trio.open_nursery() as nursery:
             for _ in range(clients):
                 nursery.start_soon(_read_forever, world, drive, pause_s)
-            if not 0.15 <= (share := await _measure_copy_share(world, [drive])) <= 0.27:
+            if not 0.15 <= (share := await _measure_copy_time_fraction(world, [drive])) <= 0.27:
                 world.fail(
                     "quarter",
                     f"background work got {share:.0%} of the disk's time with {clients} clients, "
@@ -52,12 +52,12 @@ async def _run_scenario(world: World) -> None:
                 )
             nursery.cancel_scope.cancel()
     host = Host(LINK_BYTES_PER_S / 10)
-    await _measure_copy_share(world, [Drive(host) for _ in range(12)])
+    await _measure_copy_time_fraction(world, [Drive(host) for _ in range(12)])
     if host.outbound.wait_s_max > Timings().heartbeat_s:
         world.fail("ceiling", f"a heartbeat would wait {host.outbound.wait_s_max:.2f} s for the network link")
 
 
-async def _measure_copy_share(world: World, sources: Sequence[Drive]) -> float:
+async def _measure_copy_time_fraction(world: World, sources: Sequence[Drive]) -> float:
     """Copy from the sources to idle disks for `SECONDS`, and return the share of the first source's time that the
     copies got."""
 

@@ -17,7 +17,7 @@ import trio
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.cluster import Cluster
 from chaos.sim.chunks.contents import stripes_of
-from chaos.sim.chunks.faults import Faults
+from chaos.sim.chunks.faults import ChunkFaultInjector
 from chaos.sim.chunks.operator import Operator
 from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
@@ -55,7 +55,7 @@ def simulate(
 
 
 async def _run_scenario(cluster: Cluster, operations: int, nursery: trio.Nursery) -> None:
-    world, operator, faults = cluster.world, Operator(cluster), Faults(cluster)
+    world, operator, faults = cluster.world, Operator(cluster), ChunkFaultInjector(cluster)
     await nursery.start(operator.run)
     world.operations_left = operations
     nursery.start_soon(cluster.run)

@@ -18,9 +18,9 @@ from api.steward.subscriptions import Subscriptions
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.lifecycle.feeds import FeedChecker, Target, open_delivery
+from chaos.sim.lifecycle.feeds import FeedChecker, SimulatedFeedTarget, open_delivery
 from chaos.sim.lifecycle.invariants import DAY_MS
-from chaos.sim.lifecycle.metadata import ClockedState, ClockedWorld
+from chaos.sim.lifecycle.metadata import SkewedClockMetadata, SkewedClockWorld
 from chaos.sim.lifecycle.workload import BUCKETS, KEYS, Workload
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with_clocks
@@ -45,7 +45,7 @@ timeout."""
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=DAY_MS / 1000, feed_retention_s=5.0)
 _SUBSCRIBERS = {bucket: (Subscriber("one"), Subscriber("two", blocks=bucket == "plain")) for bucket in BUCKETS}
 
-type _Targets = dict[tuple[str, str], Target]
+type _Targets = dict[tuple[str, str], SimulatedFeedTarget]
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
@@ -55,10 +55,10 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
     )
 
 
-async def _run_scenario(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> None:
-    state = ClockedState(world)
+async def _run_scenario(limits: Limits, world: SkewedClockWorld, nursery: trio.Nursery) -> None:
+    state = SkewedClockMetadata(world)
     checker = FeedChecker(world, state.rows)
-    state.watchers.append(checker.watch)
+    state.watchers.append(checker.checking_command)
     meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
     workload = Workload(world, meta)
     await workload.create_buckets()
@@ -78,18 +78,20 @@ async def _run_scenario(limits: Limits, world: ClockedWorld, nursery: trio.Nurse
         world.fail("feed", fault)
 
 
-async def _subscribe(world: ClockedWorld, meta: MetaCalls, checker: FeedChecker) -> _Targets:
+async def _subscribe(world: SkewedClockWorld, meta: MetaCalls, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
         await meta.commit(SetTarget(stored.Target(name, "webhook", "http://target")))
     targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
         await meta.commit(SetSubscriptions(bucket, subscribers))
-        targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}
+        targets |= {
+            (bucket, one.name): SimulatedFeedTarget(world, checker, bucket, blocks=one.blocks) for one in subscribers
+        }
     return targets
 
 
 async def _run_steward(
-    world: ClockedWorld, state: ClockedState, limits: Limits, targets: _Targets, process: Process
+    world: SkewedClockWorld, state: SkewedClockMetadata, limits: Limits, targets: _Targets, process: Process
 ) -> None:
     meta = MetadataClient(world, process, state)
     subscriptions = Subscriptions(meta, _TIMINGS, partial(open_delivery, targets, process))
@@ -99,7 +101,7 @@ async def _run_steward(
 
 
 async def _inject_faults(
-    world: ClockedWorld, state: ClockedState, meta: MetaCalls, stewards: list[Process], targets: _Targets
+    world: SkewedClockWorld, state: SkewedClockMetadata, meta: MetaCalls, stewards: list[Process], targets: _Targets
 ) -> None:
     random = world.random
     while True:

@@ -19,7 +19,7 @@ from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.lifecycle.invariants import DAY_MS, LifecycleChecker
 from chaos.sim.lifecycle.locks import LockChecker
-from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, ClockedState, ClockedWorld
+from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, SkewedClockMetadata, SkewedClockWorld
 from chaos.sim.lifecycle.workload import BUCKETS, Workload
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import build_outcome, run_seed
@@ -42,7 +42,7 @@ _DAY_S = DAY_MS / 1000
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=_DAY_S)
 
 type Task = Callable[[], Awaitable[None]]
-type Play = Callable[[ClockedWorld, trio.Nursery], Awaitable[None]]
+type Play = Callable[[SkewedClockWorld, trio.Nursery], Awaitable[None]]
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
@@ -53,8 +53,8 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
 def simulate_with_clocks(
     play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2
 ) -> Outcome:
-    """Run `play` for one seed in a `ClockedWorld`, whose leader can have a wrong clock, and return the outcome."""
-    world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
+    """Run `play` for one seed in a `SkewedClockWorld`, whose leader can have a wrong clock, and return the outcome."""
+    world = SkewedClockWorld(seed, transcript or Transcript(), VirtualClock())
     world.operations_left = operations
     # Uses few rows per step, so that a lifecycle scan also stops between the versions of one key.
     with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):
@@ -86,10 +86,10 @@ def begin_fault(world: World, kind: str, stewards: list[Process]) -> None:
         world.random.choice(stewards).paused_until = trio.current_time() + world.random.uniform(0, 15)
 
 
-async def _run_scenario(world: ClockedWorld, nursery: trio.Nursery) -> None:
-    state = ClockedState(world)
+async def _run_scenario(world: SkewedClockWorld, nursery: trio.Nursery) -> None:
+    state = SkewedClockMetadata(world)
     checker = LifecycleChecker(world, state.rows, state.revision)
-    state.watchers += [checker.watch, LockChecker(world, state.rows).watch]
+    state.watchers += [checker.checking_command, LockChecker(world, state.rows).checking_command]
     workload = Workload(world, MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS))
     await workload.create_buckets()
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
@@ -106,7 +106,7 @@ async def _run_scenario(world: ClockedWorld, nursery: trio.Nursery) -> None:
             world.fail("convergence", overdue)
 
 
-async def _run_steward(world: ClockedWorld, state: ClockedState, process: Process) -> None:
+async def _run_steward(world: SkewedClockWorld, state: SkewedClockMetadata, process: Process) -> None:
     meta = _StewardClient(world, process, state)
     expiration = Expiration(meta, _TIMINGS, lambda: LEVEL)
     await StewardLease(process.name, meta, _TIMINGS).hold(
@@ -128,7 +128,7 @@ class _StewardClient(MetadataClient):
         return cast(A, found)
 
 
-async def _inject_faults(world: ClockedWorld, state: ClockedState, stewards: list[Process]) -> None:
+async def _inject_faults(world: SkewedClockWorld, state: SkewedClockMetadata, stewards: list[Process]) -> None:
     """Inject faults until cancelled.
 
     Each seed uses only some kinds of faults, because a date from a wrong clock keeps an object from expiring for the

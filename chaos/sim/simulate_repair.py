@@ -30,7 +30,7 @@ from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.many_disks import Site
+from chaos.sim.many_disks import ManyDisksCluster
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import build_outcome, run_seed
 from cluster.errors import Unavailable
@@ -74,7 +74,7 @@ def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
     return build_outcome(world, DISKS, "disks")
 
 
-class _WatchedClient(MetadataClient):
+class _CommitObservingClient(MetadataClient):
     """A metadata client that passes each command to `watch` after the command is committed."""
 
     def __init__(
@@ -92,7 +92,7 @@ class _WatchedClient(MetadataClient):
 class _RepairScenario:
     def __init__(self, world: World) -> None:
         self._world = world
-        self._site = Site(world, DISKS)
+        self._site = ManyDisksCluster(world, DISKS)
         limits = replace(LIMITS, repair_bytes_per_s=CHUNKS_PER_S * CHUNK_BYTES)
         world.config = replace(world.config, timings=TIMINGS, limits=limits)
         self._operator = MetadataClient(world, Process(world, "operator"), self._site.state)
@@ -281,7 +281,9 @@ class _RepairScenario:
             await trio.sleep(1)  # lets the late acknowledgements arrive
 
     async def _run_steward(self, process: Process) -> None:
-        meta = _WatchedClient(self._world, process, self._site.state, partial(self._check_command, process.name))
+        meta = _CommitObservingClient(
+            self._world, process, self._site.state, partial(self._check_command, process.name)
+        )
         nodes = SimulatedClient.connect_to_all(self._world, process, self._site.daemons, meta)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)

@@ -35,7 +35,7 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World, node_config
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.rewrites.content import Ciphertexts, SimulatedContent
-from chaos.sim.rewrites.invariants import CheckedState
+from chaos.sim.rewrites.invariants import RewriteCheckingMetadata
 from chaos.sim.rewrites.replays import ReplayingClient
 from chaos.sim.rewrites.workload import Workload
 from chaos.sim.simulate import Outcome
@@ -60,7 +60,7 @@ _LATE_S = 10
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the rewrite simulator. A violation is returned in the outcome, not raised."""
-    return _simulate(partial(_run_scenario, CheckedState, Workload), seed, operations, transcript)
+    return _simulate(partial(_run_scenario, RewriteCheckingMetadata, Workload), seed, operations, transcript)
 
 
 def simulate_bucket_snapshots(
@@ -77,7 +77,7 @@ def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | N
 
 
 async def _run_scenario(
-    state: type[CheckedState], workload_class: type[Workload], world: World, nursery: trio.Nursery
+    state: type[RewriteCheckingMetadata], workload_class: type[Workload], world: World, nursery: trio.Nursery
 ) -> None:
     cluster = _Cluster(world, state)
     async with cluster.connect(Process(world, "api")) as (meta, nodes, content):
@@ -102,7 +102,7 @@ class _Cluster:
     """A simulated cluster with nine disks in three zones, the metadata, and two stewards. No fault destroys files, so
     repair only moves them."""
 
-    def __init__(self, world: World, state: type[CheckedState]) -> None:
+    def __init__(self, world: World, state: type[RewriteCheckingMetadata]) -> None:
         self._world = world
         self._ciphertexts: Ciphertexts = {}
         self.stewards = [Process(world, f"steward{number}") for number in (1, 2)]

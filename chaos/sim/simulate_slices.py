@@ -13,7 +13,7 @@ from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_lifecycle import begin_fault, simulate_with_clocks
-from chaos.sim.slices.invariants import CheckedState
+from chaos.sim.slices.invariants import SliceCheckingMetadata
 from chaos.sim.slices.steward import FAILING_STEWARD, KEYS_PER_S, OLD_RELEASE_STEWARD, run_steward
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
@@ -46,9 +46,9 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
 
 
 async def _run_scenario(world: World, nursery: trio.Nursery) -> None:
-    state, random = CheckedState(world), world.random
+    state, random = SliceCheckingMetadata(world), world.random
     meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
-    link = await _fill_backlog(meta)
+    link = await _fill_replication_backlog(meta)
     stewards = [Process(world, name) for name in _STEWARDS]
     for steward in random.sample(stewards, len(stewards)):
         nursery.start_soon(steward.run, partial(run_steward, world, state, link.link_id))
@@ -62,10 +62,10 @@ async def _run_scenario(world: World, nursery: trio.Nursery) -> None:
             state.available_from = trio.current_time() + random.uniform(0, 12)
     world.is_faulty = False
     await trio.sleep(SETTLE_S)
-    await _check_settled(world, state, meta)
+    await _check_final_state(world, state, meta)
 
 
-async def _fill_backlog(meta: MetaCalls) -> Link:
+async def _fill_replication_backlog(meta: MetaCalls) -> Link:
     await meta.commit(CreateBucket("data", "root", Replicated(3)))
     await meta.commit(SetVersioning("data", "enabled"))
     await meta.commit(SetTarget(Target("far", "s3", "http://127.0.0.1", bucket="data")))
@@ -74,15 +74,15 @@ async def _fill_backlog(meta: MetaCalls) -> Link:
     )
     for key in range(KEYS):
         await meta.commit(DeleteObject("data", str(key)))
-    return await _read_link(meta)
+    return await _read_replication_link(meta)
 
 
-async def _read_link(meta: MetaCalls) -> Link:
+async def _read_replication_link(meta: MetaCalls) -> Link:
     [(link, _)] = (await meta.read(ListLinks())).links
     return link
 
 
-async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> None:
+async def _check_final_state(world: World, state: SliceCheckingMetadata, meta: MetaCalls) -> None:
     shares = (await meta.read(ListStewardShares())).shares or {}
     if (
         sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22]
@@ -96,7 +96,7 @@ async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> 
     state.sent, began = [], trio.current_time()
     for _ in range(SETTLE_S):
         await trio.sleep(1)
-        if (error := (await _read_link(meta)).error) != f"no route (on {FAILING_STEWARD})":
+        if (error := (await _read_replication_link(meta)).error) != f"no route (on {FAILING_STEWARD})":
             world.fail("obstacles", f"the replication link reports {error!r} instead of the failing steward's error")
     if len(set(state.sent)) < KEYS:
         world.fail("convergence", f"only the keys {sorted(set(state.sent))} were replicated")

@@ -29,7 +29,7 @@ SPLIT_PROBABILITY, SPLIT_S = 0.2, 1.5
 
 def simulate(seed: int, *, seconds: float = FAULTS_S, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the membership change simulator. A violation is returned in the outcome, not raised."""
-    return run_with_faults(ChangingCluster(World(seed, transcript or Transcript())), seconds)
+    return run_with_faults(ChangingMembershipCluster(World(seed, transcript or Transcript())), seconds)
 
 
 class _DiscardedReply:
@@ -42,7 +42,7 @@ class _DiscardedReply:
         pass
 
 
-class ChangingCluster(Cluster):
+class ChangingMembershipCluster(Cluster):
     """A simulated cluster whose operator keeps adding and removing members until the faults stop."""
 
     def __init__(self, world: World) -> None:

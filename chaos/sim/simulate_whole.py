@@ -12,7 +12,7 @@ from typing import IO, NamedTuple
 
 import msgspec
 
-from chaos.sim.campaign import Tally
+from chaos.sim.campaign import SeedBatchResults
 
 FAULTS_S = 15.0
 """The default number of virtual seconds during which new faults are injected."""
@@ -62,7 +62,7 @@ CHOICES = {layout: (layout,) for layout in LAYOUTS} | FAULTS | FEATURES | DISAST
 CHOICES |= {GROWTH: (FOUR_DRIVES,), REST: (THREE_HOSTS,)}
 
 
-class Plan(NamedTuple):
+class SeedPlan(NamedTuple):
     """The plan of one seed: its cluster layout, faults, features and disasters."""
 
     layout: str
@@ -74,7 +74,7 @@ class Plan(NamedTuple):
         return " ".join([self.layout, *self.faults, *self.features, *self.disasters])
 
 
-class Request(msgspec.Struct, frozen=True):
+class SeedRequest(msgspec.Struct, frozen=True):
     """A request to run one seed. `trace` prints its transcript on standard error, and `coverage` records the executed
     lines.
 
@@ -90,7 +90,7 @@ class Request(msgspec.Struct, frozen=True):
     coverage: bool = False
     scenario: tuple[str, ...] = ()
 
-    def plan(self) -> Plan:
+    def plan(self) -> SeedPlan:
         """Return the plan of this seed. The seed picks a layout that fits the `choices`.
 
         The seed also picks the faults, features and disasters, unless the `choices` name more than a layout and growth.
@@ -118,7 +118,7 @@ class Request(msgspec.Struct, frozen=True):
             faults.append(GROWTH)
         if REST in self.choices or (not self.choices and layout == THREE_HOSTS and rng.random() < 0.25):
             faults.append(REST)
-        return Plan(layout, faults, features, disasters)
+        return SeedPlan(layout, faults, features, disasters)
 
     @property
     def command(self) -> str:
@@ -129,7 +129,7 @@ class Request(msgspec.Struct, frozen=True):
         return shlex.join([*words, *["--mutant", self.mutant] * bool(self.mutant), "--trace"])
 
 
-class Result(msgspec.Struct, frozen=True):
+class SeedResult(msgspec.Struct, frozen=True):
     """The result of one seed of the whole-product simulator.
 
     `broken` is the violation, if any, and `last` has the transcript lines before it. Identical runs have the same
@@ -145,7 +145,7 @@ class Result(msgspec.Struct, frozen=True):
     last: list[str] = []
     lines: dict[str, list[int]] = {}
 
-    def describe(self, request: Request) -> str:
+    def describe(self, request: SeedRequest) -> str:
         """Format the result as one summary line. After a violation, add the last events, the violation, and the command
         that repeats the seed."""
         head = f"seed {self.seed}, digest {self.digest or 'unknown'}: {request.plan()}"
@@ -153,22 +153,24 @@ class Result(msgspec.Struct, frozen=True):
         last = ["Last events before the violation:", *self.last] if self.last else []
         return "\n".join([head, *last, end]) if self.broken else head
 
-    def to_tally(self) -> Tally:
+    def to_batch_results(self) -> SeedBatchResults:
         broken = {str(self.seed): self.broken} if self.broken else {}
         digests = {str(self.seed): self.digest} if self.digest else {}
-        return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken, digests)
+        return SeedBatchResults(
+            self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken, digests
+        )
 
     def print(self) -> None:
         """Print the result as JSON on the real standard output, not the simulated one."""
         print(msgspec.json.encode(self).decode(), file=sys.__stdout__, flush=True)
 
 
-def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Request, Result]]:
+def simulate(requests: Iterable[SeedRequest], jobs: int = 1) -> Iterator[tuple[SeedRequest, SeedResult]]:
     """Run seeds in `jobs` processes, and yield each request with its result as soon as its seed has finished."""
     command = [sys.executable, "-P", "-m", "chaos.sim.whole"]
     environment = {**os.environ, "PYTHONHASHSEED": "0", "TZ": "UTC"}
     waiting = iter(requests)
-    running: dict[IO[bytes], tuple[IO[bytes], Request]] = {}
+    running: dict[IO[bytes], tuple[IO[bytes], SeedRequest]] = {}
 
     def send_next_request(given: IO[bytes], results: IO[bytes]) -> None:
         if (request := next(waiting, None)) is not None:
@@ -189,5 +191,5 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
             given, request = running.pop(results)
             if not (line := results.readline()):
                 raise RuntimeError("the simulator process exited without a result")
-            yield request, msgspec.json.decode(line, type=Result)
+            yield request, msgspec.json.decode(line, type=SeedResult)
             send_next_request(given, results)

@@ -26,13 +26,13 @@ from chunkd.protocol.hash_lists import HashListCache
 from cluster.disk import Disk
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES
-from cluster.volumes import has_local_cache
+from cluster.volumes import serves_cached_reads_without_io
 
 
 def folder_for_cached_reads(folder: Path) -> bytes:
     """Return the disk's path for use by `CachedFiles`, or empty bytes if the file system, the kernel or a sandbox does
     not allow direct reads from the page cache. Blocks; call it in a thread."""
-    if not has_local_cache(folder):
+    if not serves_cached_reads_without_io(folder):
         return b""
     path, disk = bytes(folder.absolute()), Disk()
     try:
@@ -61,7 +61,7 @@ class CachedFiles:
         the hashes protect it against forgery.
         """
         try:
-            fd = self._open(space, chunk_id)
+            fd = self._open_chunk_file(space, chunk_id)
             try:
                 chunk_bytes, hashes = self._hash_lists.get(chunk_id) or self._read_header(fd, chunk_id)
                 start, stop = covering_block_range(offset, length, chunk_bytes)
@@ -108,7 +108,7 @@ class CachedFiles:
     def is_cached(self, space: int, chunk_id: bytes, offset: int) -> bool:
         """Return whether the chunk's byte at `offset` is in the page cache."""
         try:
-            fd = self._open(space, chunk_id)
+            fd = self._open_chunk_file(space, chunk_id)
             try:
                 return self._disk.read_nowait(fd, memoryview(bytearray(1)), DATA_OFFSET + offset) == 1
             finally:
@@ -116,7 +116,7 @@ class CachedFiles:
         except OSError:
             return False
 
-    def _open(self, space: int, chunk_id: bytes) -> int:
+    def _open_chunk_file(self, space: int, chunk_id: bytes) -> int:
         name = chunk_id.hex().encode()
         return self._disk.open_nowait(b"%b/space-%d/%b/%b" % (self._folder, space, name[:2], name))
 

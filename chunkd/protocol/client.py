@@ -205,7 +205,10 @@ class ChunkClient:
             await self._wait_for_bandwidth("out", length, deadline)
         elif 0 < length <= self._call_bytes_max:
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view, uploads)
-            if await self._call_small(Method.PUT_SMALL, small, length, deadline, trace_id, space) is not None:
+            if (
+                await self._call_with_inline_data(Method.PUT_SMALL, small, length, deadline, trace_id, space)
+                is not None
+            ):
                 self._accepted_bytes_max = max(self._accepted_bytes_max, min(length, self._call_bytes_max))
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
@@ -213,7 +216,7 @@ class ChunkClient:
             shared = self._shared_put_request(
                 ChunkToPut(chunk_id, hashes, view, tail, file, file_offset, cached), seen, uploads
             )
-            if await self._put_shared(shared, file, deadline, trace_id, space):
+            if await self._put_from_shared_memory(shared, file, deadline, trace_id, space):
                 self._hash_lists.add(chunk_id, length, hashes)
                 return
         is_sent = length <= messages.SEND_WITHOUT_WAITING_BYTES_MAX and not background
@@ -240,7 +243,7 @@ class ChunkClient:
                         await stream.receive_response()
                 else:
                     await self._send_request(stream, Method.PUT, body, deadline, trace_id, space)
-                    await self._send_if_needed(stream, view, tail, long_timeout=background)
+                    await self._send_bytes_if_requested(stream, view, tail, long_timeout=background)
             self._hash_lists.add(chunk_id, length, hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
@@ -307,7 +310,7 @@ class ChunkClient:
         self._accepts_shared_memory = False
         return Unavailable(FILE_NOT_TAKEN, error.message)
 
-    async def _put_shared(
+    async def _put_from_shared_memory(
         self, request: messages.SharedPutRequest, file: int, deadline: float, trace_id: str, space: int
     ) -> bool:
         """Call PUT_SHARED. Return True if the daemon stored the chunk, and False if the bytes must be sent instead."""
@@ -325,7 +328,7 @@ class ChunkClient:
             self._pool.slots.release(caller)
         return True
 
-    async def _call_small(
+    async def _call_with_inline_data(
         self, method: Method, body: msgspec.Struct, size: int, deadline: float, trace_id: str, space: int
     ) -> bytes | None:
         """Make a call that carries `size` bytes of chunk data, under the same limits as a transfer.
@@ -347,7 +350,7 @@ class ChunkClient:
         finally:
             self._pool.slots.release(caller)
 
-    async def _send_if_needed(
+    async def _send_bytes_if_requested(
         self, stream: TransferStream, view: memoryview, tail: bytes, *, long_timeout: bool
     ) -> None:
         if (await self._receive_response(stream, messages.PutResponse, long_timeout=long_timeout)).needed:
@@ -420,7 +423,11 @@ class ChunkClient:
             return None
         known = self._hash_lists.get(chunk_id)
         request = messages.GetRequest(chunk_id, offset, length, known is None)
-        if (body := await self._call_small(Method.GET_SMALL, request, stop - start, deadline, trace_id, space)) is None:
+        if (
+            body := await self._call_with_inline_data(
+                Method.GET_SMALL, request, stop - start, deadline, trace_id, space
+            )
+        ) is None:
             return None
         found = self._decode(body, messages.SmallGetResponse)
         chunk_length, hashes = self._verify_header(chunk_id, known, found, offset, offset + length)
@@ -580,7 +587,7 @@ class ChunkClient:
 
     async def has_chunks(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> Bools:
         """Return for each id whether the daemon stores the chunk durably. The chunks' bytes are not read."""
-        return await self._call_for_results(
+        return await self._call_for_per_chunk_results(
             Method.HAVE, messages.HasChunksRequest(tuple(ids), self.disk_id), deadline, "", space
         )
 
@@ -590,7 +597,7 @@ class ChunkClient:
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
-        return await self._call_for_results(
+        return await self._call_for_per_chunk_results(
             Method.UNDELETE, messages.HasChunksRequest(tuple(ids), self.disk_id), deadline
         )
 
@@ -611,7 +618,7 @@ class ChunkClient:
         """Have the daemon acknowledge existing chunks again, with `seen` as the metadata revision that the writer has
         read. This protects them from garbage collection. Return False for each missing chunk."""
         body = messages.RenewRequest(tuple(ids), seen, self.disk_id)
-        return await self._call_for_results(Method.RENEW, body, deadline, trace_id, space)
+        return await self._call_for_per_chunk_results(Method.RENEW, body, deadline, trace_id, space)
 
     async def delete(self, ids: Sequence[bytes], horizon: int, *, deadline: float) -> Bools:
         """Delete each chunk whose puts and renewals all carried a metadata revision (`seen`) below the garbage
@@ -620,7 +627,7 @@ class ChunkClient:
         Raises Unavailable (RevisionUnknown) if `send_current_revision` has not been called since the daemon started.
         """
         body = messages.DeleteRequest(tuple(ids), horizon, self.disk_id)
-        return await self._call_for_results(Method.DELETE, body, deadline)
+        return await self._call_for_per_chunk_results(Method.DELETE, body, deadline)
 
     async def send_current_revision(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
         """Send the daemon the current metadata revision and the feature level.
@@ -770,7 +777,7 @@ class ChunkClient:
 
     # ---- sending requests and decoding responses
 
-    async def _call_for_results(
+    async def _call_for_per_chunk_results(
         self,
         method: Method,
         body: messages.HasChunksRequest | messages.RenewRequest | messages.DeleteRequest,

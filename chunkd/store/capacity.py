@@ -17,12 +17,12 @@ from pathlib import Path
 import msgspec
 
 from chunkd.protocol.messages import Count
-from chunkd.store.layout import Layout, list_spaces, replace_twins
+from chunkd.store.layout import Layout, list_spaces, replace_both_file_copies
 from cluster.disk import Disk, describe_inode_shortage, write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
-from cluster.twin_files import read_twins, twin_paths
+from cluster.twin_files import duplicate_file_paths, read_duplicated_file
 from cluster.volumes import volume_of
 
 
@@ -54,7 +54,7 @@ class Capacity:
         Raises Refused (BadFormat) if both copies of the capacity file are corrupt, and OSError.
         """
         try:
-            self.bytes_max = read_twins(self._layout.capacity, msgspec.json.Decoder(Count).decode)
+            self.bytes_max = read_duplicated_file(self._layout.capacity, msgspec.json.Decoder(Count).decode)
         except FileNotFoundError:
             return
         except UNDECODABLE as error:
@@ -69,8 +69,8 @@ class Capacity:
     def repair_capacity_file(self) -> None:
         """Replace a missing or damaged copy of the stored capacity. Raises OSError."""
         with self._setting:
-            if any(map(self._disk.exists, twin_paths(self._layout.capacity))):
-                replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % self.bytes_max)
+            if any(map(self._disk.exists, duplicate_file_paths(self._layout.capacity))):
+                replace_both_file_copies(self._disk, self._layout, self._layout.capacity, b"%d" % self.bytes_max)
 
     def measure_used_bytes(self) -> Iterator[None]:
         """Add up the sizes of the disk's files if a capacity is set, yielding after each file. Raises OSError."""
@@ -102,7 +102,7 @@ class Capacity:
     def set(self, bytes_max: int) -> None:
         """Store a new capacity durably, and apply it. Raises OSError."""
         with self._setting:
-            replace_twins(self._disk, self._layout, self._layout.capacity, b"%d" % bytes_max)
+            replace_both_file_copies(self._disk, self._layout, self._layout.capacity, b"%d" % bytes_max)
             is_first, self.bytes_max = not self.bytes_max, bytes_max
             for _ in self.measure_used_bytes() if is_first else ():
                 pass
@@ -130,14 +130,14 @@ class Capacity:
         if not self.bytes_max:
             self._disk.rename(source, target)
             return
-        size, replaced = self._counted_size(source), self._counted_size(target)
+        size, replaced = self._size_counted_against_capacity(source), self._size_counted_against_capacity(target)
         self._disk.rename(source, target)
         self._add_used_bytes(target, size - replaced)
         self._add_used_bytes(source, 0 if is_new else -size)
 
     def erase(self, path: Path) -> None:
         """Delete a file, and subtract its size from the used bytes."""
-        size = self._counted_size(path)
+        size = self._size_counted_against_capacity(path)
         self._disk.unlink(path)
         self._add_used_bytes(path, -size)
 
@@ -158,7 +158,7 @@ class Capacity:
             self._mirrors = second, free, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
         return self._mirrors[2]
 
-    def _counted_size(self, path: Path) -> int:
+    def _size_counted_against_capacity(self, path: Path) -> int:
         return file_size(path) if self.bytes_max else 0
 
     def _add_used_bytes(self, path: Path, count: int) -> None:

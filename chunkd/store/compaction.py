@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from chunkd.protocol.messages import PackUsage
-from chunkd.store.pack_format import Mark, Record, verified_content
+from chunkd.store.pack_format import PackLogEntry, Record, verified_content
 from chunkd.store.pack_reader import PackContents, PackFile
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import ChunkToPack
@@ -58,7 +58,7 @@ class _CompactionJob:
     size: int
     contents: PackContents
     records: deque[Record]  # the records that have not been processed yet
-    deleted: dict[Record, Mark]
+    deleted: dict[Record, PackLogEntry]
     log_bytes: int  # how much of the pack's log has been read into `deleted`
     must_stay: bool
     is_first_pass: bool
@@ -103,7 +103,9 @@ class Compaction:
                 if number in packs
                 and (
                     is_nearly_full
-                    or not (number in self._failed_when_nearly_full or self._awaits_second_pass(packs[number]))
+                    or not (
+                        number in self._failed_when_nearly_full or self._is_emptied_and_awaiting_removal(packs[number])
+                    )
                 )
             )
             return PackUsage(
@@ -163,7 +165,7 @@ class Compaction:
         with table.guard:
             table.expire_trash()
             packs = [pack for number, pack in table.packs.items() if number not in waiting]
-            packs = [pack for pack in packs if is_nearly_full or not self._awaits_second_pass(pack)]
+            packs = [pack for pack in packs if is_nearly_full or not self._is_emptied_and_awaiting_removal(pack)]
             if emptied := [pack for pack in packs if pack.id.number in self._emptied]:
                 return min(emptied, key=lambda pack: pack.id)
             if due := [
@@ -184,18 +186,18 @@ class Compaction:
         contents, deleted = self._packs.loader.load_pack(pack)
         records = deque(contents.records)
         is_first = pack.id.number not in self._emptied and (
-            self._is_within_retention(pack) or not deleted.keys() >= {*records}
+            self._must_keep_emptied_pack(pack) or not deleted.keys() >= {*records}
         )
         return _CompactionJob(
             pack, pack.size, contents, records, deleted, pack.log_bytes, contents.has_unreadable, is_first
         )
 
-    def _awaits_second_pass(self, pack: Pack) -> bool:
+    def _is_emptied_and_awaiting_removal(self, pack: Pack) -> bool:
         """Return whether the pack's live records have been copied, and it is waiting for the second compaction pass,
         which copies its trash and removes it."""
-        return pack.id.number in self._emptied and self._is_within_retention(pack)
+        return pack.id.number in self._emptied and self._must_keep_emptied_pack(pack)
 
-    def _is_within_retention(self, pack: Pack) -> bool:
+    def _must_keep_emptied_pack(self, pack: Pack) -> bool:
         is_needed = self._kept_s > 0 and any(target != pack.id for target in pack.moved_to)
         return is_needed and not is_expired(pack.moved_hour, self._kept_s, self._table.wall())
 
@@ -209,18 +211,18 @@ class Compaction:
         except Unavailable as error:
             if error.code != "DiskFull":
                 raise
-            self._punch_deleted_records(job)
+            self._punch_holes_for_deleted_records(job)
             self._copy_next_records(job, is_low=True)
         if job.records:
             return job
         number = job.pack.id.number
         self._compacted_count += number not in self._emptied and not job.must_stay
-        if not is_nearly_full and (job.is_first_pass or self._is_within_retention(job.pack)):
+        if not is_nearly_full and (job.is_first_pass or self._must_keep_emptied_pack(job.pack)):
             self._emptied.add(number)
             if not job.must_stay:
                 self._retries.pop(number, None)
         elif job.must_stay:
-            self._punch_deleted_records(job)
+            self._punch_holes_for_deleted_records(job)
             # On a retry, repair has already had time to replace the corrupt record.
             is_repeated = number in self._retries
             self._schedule_retry(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
@@ -231,7 +233,7 @@ class Compaction:
         return None
 
     def _copy_next_records(self, job: _CompactionJob, *, is_low: bool) -> None:
-        self._read_new_marks(job)
+        self._read_new_deletion_marks(job)
         folder, pack = self._folder, job.pack
         bytes_left = min(STEP_BYTES, folder.disk.available_bytes(folder.layout.root) // 2)
         chunks: list[ChunkToPack] = []
@@ -252,18 +254,18 @@ class Compaction:
             self._packs.writer.append(chunks)
         for _ in range(handled):
             job.records.popleft()
-        folder.write_marks()
+        folder.flush_deletion_logs()
 
-    def _is_trash_to_keep(self, mark: Mark) -> bool:
+    def _is_trash_to_keep(self, mark: PackLogEntry) -> bool:
         return self._table.is_trash(mark) and self._table.find(mark.record.name) is None
 
-    def _read_new_marks(self, job: _CompactionJob) -> None:
+    def _read_new_deletion_marks(self, job: _CompactionJob) -> None:
         marks = self._folder.read_marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
         job.deleted |= {mark.record: mark for mark in marks if mark.is_deletion}
         job.log_bytes = job.pack.log_bytes
 
-    def _punch_deleted_records(self, job: _CompactionJob) -> None:
-        self._read_new_marks(job)
+    def _punch_holes_for_deleted_records(self, job: _CompactionJob) -> None:
+        self._read_new_deletion_marks(job)
         records = job.contents.records
         if job.contents.has_unreadable:  # a gap between records may be an unreadable record rather than padding
             ends = [record.end for record in records]

@@ -8,9 +8,15 @@ from typing import Literal, NamedTuple
 
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.capacity import file_size
-from chunkd.store.layout import Layout, chunk_names, create_space_folders, parse_flat_file_name, replace_file
-from chunkd.store.pack_format import MarkKind, PackId, encode_mark, is_intact
-from chunkd.store.pack_reader import PackFile, pack_ids, read_marks, read_pack_contents
+from chunkd.store.layout import (
+    Layout,
+    chunk_names,
+    create_space_folders,
+    parse_trash_or_quarantine_file_name,
+    replace_file,
+)
+from chunkd.store.pack_format import PackId, PackLogEntryKind, encode_pack_log_entry, is_intact
+from chunkd.store.pack_reader import PackFile, pack_ids, read_pack_contents, read_pack_log_entries
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 
@@ -55,8 +61,12 @@ def live_chunk_names(directory: Path, disk: Disk | None = None) -> Iterator[Chun
 
 def replicas_in_pack(disk: Disk, layout: Layout, pack: PackId) -> Iterator[Replica]:
     """Yield the replicas in one pack. Raises OSError."""
-    states: dict[MarkKind | None, State] = {None: "live", MarkKind.TRASHED: "trashed", MarkKind.CORRUPT: "quarantined"}
-    path, fates = layout.pack_path(pack), {mark.record: mark.fate for mark in read_marks(disk, layout, pack)}
+    states: dict[PackLogEntryKind | None, State] = {
+        None: "live",
+        PackLogEntryKind.TRASHED: "trashed",
+        PackLogEntryKind.CORRUPT: "quarantined",
+    }
+    path, fates = layout.pack_path(pack), {mark.record: mark.fate for mark in read_pack_log_entries(disk, layout, pack)}
     for record in read_pack_contents(disk, layout, pack, path.stat().st_size).records:
         if state := states.get(fates.get(record)):
             yield Replica(record.name, state, path, record.offset, record.end - record.length, record.length)
@@ -92,14 +102,14 @@ def restore_trash(directory: Path, disk: Disk | None = None) -> int:
 def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[ChunkName]) -> None:
     """Undelete the intact records in a pack whose names are in `wanted`, by removing their deletion entries from the
     pack's log. Their names are removed from `wanted`."""
-    marks, restored = read_marks(disk, layout, pack), set()
+    marks, restored = read_pack_log_entries(disk, layout, pack), set()
     with PackFile(disk, layout.pack_path(pack)) as file:
         for record in sorted(mark.record for mark in marks):
             if record.name in wanted and is_intact(pack, record, file.read(record.offset, record.size)):
                 wanted.remove(record.name)
                 restored.add(record)
     if restored:
-        kept = b"".join(encode_mark(pack, mark) for mark in marks if mark.record not in restored)
+        kept = b"".join(encode_pack_log_entry(pack, mark) for mark in marks if mark.record not in restored)
         replace_file(disk, layout, layout.pack_path(pack, ".log"), [kept])
 
 
@@ -110,7 +120,7 @@ def _file_replica(name: ChunkName, state: State, path: Path) -> Replica:
 def _replicas_in_folder(disk: Disk, folder: Path, state: State) -> Iterator[Replica]:
     with suppress(FileNotFoundError, NotADirectoryError):
         for text in disk.list_directory(folder):
-            if name := parse_flat_file_name(text):
+            if name := parse_trash_or_quarantine_file_name(text):
                 yield _file_replica(name, state, folder / text)
 
 

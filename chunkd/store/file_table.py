@@ -75,7 +75,7 @@ class FileTable:
         """List one large folder again whose listing is stale or too old. Return False if there is no such folder."""
         for key, folder in list(self._folders.items()):
             if folder.is_large and (
-                folder.listed_at + RELIST_INTERVAL_S < time.monotonic() or not self._is_trusted(key)
+                folder.listed_at + RELIST_INTERVAL_S < time.monotonic() or not self._can_use_cached_listing(key)
             ):
                 with suppress(OSError):  # after an error the folder's cached ids stay untrusted
                     self._list_folder(key)
@@ -88,7 +88,7 @@ class FileTable:
         key = _folder_key(name)
         folder = self._folder(key)
         with folder.guard:
-            was_current = self._is_current(key)
+            was_current = self._is_folder_unmodified(key)
             yield
             folder.modified_ns = self._modified_ns(key) if was_current else None
             folder.set(name[1], exists=exists)
@@ -102,7 +102,7 @@ class FileTable:
 
     def has_files(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it is stored as a file. Raises OSError."""
-        trusted = {key for key in set(map(_folder_key, names)) if self._is_trusted(key)}
+        trusted = {key for key in set(map(_folder_key, names)) if self._can_use_cached_listing(key)}
         return [
             self._folder(key).has(name[1])
             if (key := _folder_key(name)) in trusted
@@ -119,7 +119,7 @@ class FileTable:
         for first_byte in range(after[0] if after else 0, last_byte + 1):
             if len(found) == limit:
                 break
-            if not self._is_trusted(key := (space, first_byte)):
+            if not self._can_use_cached_listing(key := (space, first_byte)):
                 self._list_folder(key)
             with (folder := self._folder(key)).guard:
                 ids = ids_after(folder.ids, ID_BYTES, after)
@@ -143,11 +143,11 @@ class FileTable:
                         folder.modified_ns = None
                     folder.changes = None
 
-    def _is_trusted(self, key: _Key) -> bool:
+    def _can_use_cached_listing(self, key: _Key) -> bool:
         with (folder := self._folder(key)).guard:
-            return folder.changes is None and self._is_current(key)
+            return folder.changes is None and self._is_folder_unmodified(key)
 
-    def _is_current(self, key: _Key) -> bool:
+    def _is_folder_unmodified(self, key: _Key) -> bool:
         known = self._folder(key).modified_ns
         return known is not None and known == self._modified_ns(key)
 

@@ -37,7 +37,13 @@ from chunkd.store.pack_format import PackId
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk, write_all
 from cluster.errors import UNDECODABLE, Refused
-from cluster.twin_files import FORMAT_NAME, differing_twins, encode_line, has_format_file, read_twins
+from cluster.twin_files import (
+    FORMAT_NAME,
+    encode_checksummed_line,
+    has_format_file,
+    outdated_copies,
+    read_duplicated_file,
+)
 
 FORMAT = 1
 PACKS_FORMAT = 2
@@ -114,15 +120,15 @@ class Layout:
 
     def quarantine_path(self, name: ChunkName) -> Path:
         """Return the path of a replica in the quarantine folder. Raises Refused (BadChunkId)."""
-        return self.quarantine / flat_file_name(name)
+        return self.quarantine / trash_or_quarantine_file_name(name)
 
 
-def flat_file_name(name: ChunkName) -> str:
+def trash_or_quarantine_file_name(name: ChunkName) -> str:
     """Return the file name that a chunk has in the quarantine or the trash."""
     return f"{name[0]}-{_chunk_id_hex(name[1])}"
 
 
-def parse_flat_file_name(text: str) -> ChunkName | None:
+def parse_trash_or_quarantine_file_name(text: str) -> ChunkName | None:
     """Parse the name of a file in the quarantine or the trash. Return None if it is not the name of a chunk."""
     space, _, rest = text.partition("-")
     name = parse_chunk_file_name(rest)
@@ -258,14 +264,14 @@ def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node
 
 
 def _replace_format(disk: Disk, layout: Layout, folder_format: FolderFormat) -> None:
-    replace_twins(disk, layout, layout.format, msgspec.json.encode(folder_format))
+    replace_both_file_copies(disk, layout, layout.format, msgspec.json.encode(folder_format))
 
 
-def replace_twins(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
+def replace_both_file_copies(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
     """Durably write `text` to both copies of a file that is stored twice. A copy that already has the text is
     skipped."""
-    for one in differing_twins(path, text):
-        replace_file(disk, layout, one, [encode_line(text)])
+    for one in outdated_copies(path, text):
+        replace_file(disk, layout, one, [encode_checksummed_line(text)])
         disk.sync_directory(layout.root)
 
 
@@ -309,7 +315,7 @@ def read_format(directory: Path) -> FolderFormat:
     Raises Refused if the file is missing (NoDisk), or is corrupt or of an unknown version (BadFormat), and OSError.
     """
     try:
-        found = read_twins(directory / FORMAT_NAME, _decode_format)
+        found = read_duplicated_file(directory / FORMAT_NAME, _decode_format)
     except (FileNotFoundError, NotADirectoryError):
         raise Refused(
             "NoDisk", f"{directory} is not a disk of Trilith: it has no format file. Is the disk mounted?"

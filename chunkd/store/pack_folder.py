@@ -14,8 +14,8 @@ from pathlib import Path
 from chunkd.store.capacity import Capacity
 from chunkd.store.health import DiskHealth
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import MARK_BYTES, PAGE_BYTES, Mark, PackId, encode_index, encode_mark
-from chunkd.store.pack_reader import read_log, read_marks
+from chunkd.store.pack_format import MARK_BYTES, PAGE_BYTES, PackId, PackLogEntry, encode_index, encode_pack_log_entry
+from chunkd.store.pack_reader import read_log, read_pack_log_entries
 from chunkd.store.pack_table import Pack, PackTable
 from cluster.disk import Disk, write_all
 from cluster.errors import Unavailable
@@ -46,14 +46,14 @@ class PackFolder:
                 self._erase(path)
                 self._write(path, encode_index(pack, size, entries), 0)
 
-    def write_marks(self) -> None:
+    def flush_deletion_logs(self) -> None:
         """Append the pending marks (entries that declare a record deleted, corrupt or moved) to the logs of their
         packs. Marks that do not fit on a full disk are kept for the next call."""
         table = self.table
         with self.change_lock:
             for number in list(table.unlogged) if self.health.state == "ok" else ():
                 pack = table.packs[number]
-                data = b"".join([encode_mark(pack.id, mark) for mark in list(pack.unlogged)])
+                data = b"".join([encode_pack_log_entry(pack.id, mark) for mark in list(pack.unlogged)])
                 with self.ignoring_write_errors("writing the deletion log of a pack file"):
                     self._write(self.layout.pack_path(pack.id, ".log"), data, pack.log_bytes)
                     with table.guard:
@@ -62,7 +62,7 @@ class PackFolder:
                         if not pack.unlogged:
                             table.unlogged.remove(number)
 
-    def read_marks(self, pack: Pack, start: int = 0) -> list[Mark]:
+    def read_marks(self, pack: Pack, start: int = 0) -> list[PackLogEntry]:
         """Return a pack's marks (entries that declare a record deleted, corrupt or moved): those in its log from offset
         `start`, followed by those not yet written to the log.
 
@@ -82,8 +82,8 @@ class PackFolder:
         """Erase a pack's deletion log durably, and queue the log's valid entries to be written again. The caller holds
         `change_lock`."""
         path = self.layout.pack_path(pack.id, ".log")
-        marks = [] if path in self._stale_files else read_marks(self.disk, self.layout, pack.id)
-        self.discard_table()
+        marks = [] if path in self._stale_files else read_pack_log_entries(self.disk, self.layout, pack.id)
+        self.discard_saved_pack_table()
         self._discard_stale_file(path)
         with self.table.guard:
             pack.log_bytes, pack.unlogged = 0, list(dict.fromkeys(marks + pack.unlogged))
@@ -100,7 +100,7 @@ class PackFolder:
             self._stale_files.clear()
             self.health.mark_writable()
 
-    def discard_table(self) -> None:
+    def discard_saved_pack_table(self) -> None:
         """Erase the saved pack table durably, and schedule the table to be saved again."""
         self._discard_stale_file(self.layout.table)
         with self.table.guard:
@@ -127,10 +127,10 @@ class PackFolder:
             for source in self.table.packs.copy().values():
                 if pack.id in source.moved_to:
                     self.table.record_move(source, pack.id, 0)
-            self._remove_leftovers()
-        self.write_marks()
+            self._remove_orphaned_indexes_and_logs()
+        self.flush_deletion_logs()
 
-    def _remove_leftovers(self) -> None:
+    def _remove_orphaned_indexes_and_logs(self) -> None:
         """Erase the indexes and logs of packs that have been deleted. Raises OSError."""
         # Sync first: a pack that outlived its log would bring back deleted chunks.
         self.disk.sync_directory(self.layout.packs)
@@ -153,7 +153,7 @@ class PackFolder:
     def _punch_holes(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
         # If the deletion mark of a punched record is lost, the record must not be taken for a valid replica. So force
         # the next start to scan the pack.
-        self.discard_table()
+        self.discard_saved_pack_table()
         self.health.check_writable()
         self._erase(self.layout.pack_path(pack.id, ".index"))
         self.disk.sync_directory(self.layout.packs)
@@ -161,7 +161,7 @@ class PackFolder:
             for start, end in holes:
                 self.disk.punch_hole(fd, start, end - start)
             self.disk.fsync(fd)  # a journaling file system reuses the freed space only after the fsync
-        self.write_marks()
+        self.flush_deletion_logs()
 
     @contextmanager
     def ignoring_write_errors(self, operation: str) -> Iterator[None]:

@@ -81,7 +81,7 @@ class Record(NamedTuple):
         return self.offset + record_bytes(self.length)
 
 
-class MarkKind(IntEnum):
+class PackLogEntryKind(IntEnum):
     """What an entry in a pack's deletion log says about a record: deleted, corrupt or moved."""
 
     TRASHED = 1
@@ -90,19 +90,19 @@ class MarkKind(IntEnum):
     MOVED = 4  # applies to the entire pack: some records that the next log entries drop were copied to another pack
 
 
-class Mark(NamedTuple):
+class PackLogEntry(NamedTuple):
     """An entry in a pack's log, which marks a record as deleted, corrupt or moved. `hour` is counted from 1970."""
 
     record: Record
-    fate: MarkKind
+    fate: PackLogEntryKind
     hour: int
 
     @property
     def is_deletion(self) -> bool:
-        return self.fate in (MarkKind.TRASHED, MarkKind.DROPPED)
+        return self.fate in (PackLogEntryKind.TRASHED, PackLogEntryKind.DROPPED)
 
 
-def encode_move(source: int, target: PackId, size: int) -> Record:
+def encode_move_log_entry(source: int, target: PackId, size: int) -> Record:
     """Return the pack log entry (of kind MOVED) which says that records of pack `source` were copied to the pack
     `target`.
 
@@ -112,8 +112,9 @@ def encode_move(source: int, target: PackId, size: int) -> Record:
     return Record(source, target.number, size, (0, target.salt.ljust(ID_BYTES, b"\0")))
 
 
-def decode_move(entry: Record) -> tuple[PackId, int]:
-    """Return the target pack and the size from a pack log entry of kind MOVED. This reverses `encode_move`."""
+def decode_move_log_entry(entry: Record) -> tuple[PackId, int]:
+    """Return the target pack and the size from a pack log entry of kind MOVED. This reverses
+    `encode_move_log_entry`."""
     return PackId(entry.offset, entry.name[1][:SALT_BYTES]), entry.length
 
 
@@ -215,27 +216,27 @@ def decode_index(pack: PackId, data: bytes) -> tuple[int, list[Record]] | None:
     return _SIZE.unpack_from(body)[0], decode_entries(pack, body[_SIZE.size :])
 
 
-def encode_mark(pack: PackId, mark: Mark) -> bytes:
+def encode_pack_log_entry(pack: PackId, mark: PackLogEntry) -> bytes:
     """Encode an entry of the pack's log, which marks a record as deleted, corrupt or moved."""
     body = _MARK.pack(*mark.record.name, mark.record.offset, mark.record.length, mark.fate, mark.hour)
     return body + _checksum(pack, body)
 
 
-def decode_marks(pack: PackId, data: bytes) -> Iterator[Mark]:
+def decode_pack_log_entries(pack: PackId, data: bytes) -> Iterator[PackLogEntry]:
     """Yield the entries of a pack's deletion log, skipping damaged entries."""
     for start in range(0, len(data) - MARK_BYTES + 1, MARK_BYTES):
         body = data[start : start + _MARK.size]
         space, chunk_id, offset, length, fate, hour = _MARK.unpack(body)
-        if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in MarkKind:
-            yield Mark(Record(pack.number, offset, length, (space, chunk_id)), MarkKind(fate), hour)
+        if data.startswith(_checksum(pack, body), start + _MARK.size) and fate in PackLogEntryKind:
+            yield PackLogEntry(Record(pack.number, offset, length, (space, chunk_id)), PackLogEntryKind(fate), hour)
 
 
-def marked_records(pack: PackId, data: bytes, names: Set[ChunkName]) -> list[Record]:
+def records_in_deletion_log(pack: PackId, data: bytes, names: Set[ChunkName]) -> list[Record]:
     """Return the records of the chunks in `names` that have an entry in the pack's deletion log `data`. Other entries
     are not decoded."""
     ids = {chunk_id for _, chunk_id in names}
     starts = (at for at in range(0, len(data), MARK_BYTES) if data[at + 2 : at + 2 + ID_BYTES] in ids)
-    marks = decode_marks(pack, b"".join(data[at : at + MARK_BYTES] for at in starts))
+    marks = decode_pack_log_entries(pack, b"".join(data[at : at + MARK_BYTES] for at in starts))
     return [mark.record for mark in marks if mark.record.name in names]
 
 

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from chunkd.store.capacity import file_size
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import Mark, MarkKind, Record, encode_entry, verified_content
+from chunkd.store.pack_format import PackLogEntry, PackLogEntryKind, Record, encode_entry, verified_content
 from chunkd.store.pack_reader import PackContents, PackFile, pack_ids, read_pack_contents
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import PackWriter
@@ -50,22 +50,22 @@ class PackLoader:
                 self._table.add_saved_group(group, entries)
             yield
         if is_damaged:
-            self._folder.discard_table()
+            self._folder.discard_saved_pack_table()
         for pack in saved.summary.packs:
             pack.is_unread |= is_damaged
         for record in saved.summary.corrupt:
-            self._table.apply(Mark(record, MarkKind.CORRUPT, 0))
+            self._table.apply(PackLogEntry(record, PackLogEntryKind.CORRUPT, 0))
 
     def load_changes(self, saved: SavedTable) -> Iterator[None]:
         """Update the in-memory pack table for the changes made since it was last saved, yielding after each step. May
         be repeated after an error."""
         # Usually records that were deleted or moved before compaction removed their pack.
-        for _ in self._remove_vanished():
+        for _ in self._remove_vanished_records():
             yield
         for pack in saved.summary.packs:
             if self._table.packs.get(pack.id.number) is pack:
                 for mark in self._folder.read_marks(pack, pack.log_bytes):
-                    if mark.fate == MarkKind.MOVED or self._table.has_record(mark.record):
+                    if mark.fate == PackLogEntryKind.MOVED or self._table.has_record(mark.record):
                         self._table.apply(mark)
             yield
         yield from self._load_new_packs()
@@ -81,7 +81,9 @@ class PackLoader:
         """Restore the valid records that a pack's log marks as dropped, for the chunks that have no other intact
         record. Chunks that had been deleted become orphans."""
         table = self._table
-        dropped = sorted({mark.record for mark in self._folder.read_marks(pack) if mark.fate == MarkKind.DROPPED})
+        dropped = sorted(
+            {mark.record for mark in self._folder.read_marks(pack) if mark.fate == PackLogEntryKind.DROPPED}
+        )
         needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
         with PackFile(self._disk, self._layout.pack_path(pack.id)) as file:
             valid = {one for one in needed if verified_content(one, file.read(one.offset, one.size))}
@@ -97,11 +99,11 @@ class PackLoader:
         Acquires `change_lock` itself."""
         with self._folder.change_lock:
             lost = 0
-            for record in self._remove_vanished():
+            for record in self._remove_vanished_records():
                 self._on_lost(record.name)
                 lost += 1
             if lost:
-                self._folder.discard_table()
+                self._folder.discard_saved_pack_table()
                 self._folder.health.errors += 1
                 _log.error("packed_chunks_lost", chunks=lost)
             for _ in self._load_new_packs():
@@ -113,13 +115,13 @@ class PackLoader:
             self.refresh()
         return has_shrunk
 
-    def load_pack(self, pack: Pack) -> tuple[PackContents, dict[Record, Mark]]:
+    def load_pack(self, pack: Pack) -> tuple[PackContents, dict[Record, PackLogEntry]]:
         """Add the records of a closed pack to the in-memory pack table. Return the pack's contents, and the log entries
         of its deleted records."""
         table, size = self._table, max(pack.size, self._layout.pack_path(pack.id).stat().st_size)
         marks = self._folder.read_marks(pack)
         deleted = {mark.record: mark for mark in marks if mark.is_deletion}
-        corrupt = {mark.record for mark in marks if mark.fate == MarkKind.CORRUPT and mark.record.offset < size}
+        corrupt = {mark.record for mark in marks if mark.fate == PackLogEntryKind.CORRUPT and mark.record.offset < size}
         corrupt.difference_update(deleted)
         contents = self._read_contents(pack, size, corrupt)
         for record in contents.corrupt:
@@ -130,13 +132,13 @@ class PackLoader:
         with table.guard:
             pack.trash, pack.expired_bytes, pack.expired_hour = {}, 0, None
             pack.size, pack.record_bytes = size, max(pack.record_bytes, contents.record_bytes)
-        for mark in (*deleted.values(), *(mark for mark in marks if mark.fate == MarkKind.MOVED)):
+        for mark in (*deleted.values(), *(mark for mark in marks if mark.fate == PackLogEntryKind.MOVED)):
             table.apply(mark)
         for record in contents.records:
             if record not in deleted:
                 table.add_record(record, is_corrupt=record in corrupt)
         for record in contents.corrupt:
-            table.apply(Mark(record, MarkKind.CORRUPT, 0))
+            table.apply(PackLogEntry(record, PackLogEntryKind.CORRUPT, 0))
         pack.is_unread = False
         return contents, deleted
 
@@ -158,7 +160,7 @@ class PackLoader:
         is_empty = pack is not self._writer.open_pack and not pack.size
         return is_empty or pack.size > file_size(self._layout.pack_path(pack.id))
 
-    def _remove_vanished(self) -> Iterator[Record]:
+    def _remove_vanished_records(self) -> Iterator[Record]:
         shrunk = {number: pack for number, pack in self._table.packs.copy().items() if self._has_shrunk(pack)}
         for pack in shrunk.values():
             self._writer.close(pack)
@@ -168,7 +170,7 @@ class PackLoader:
                 self._table.remove(record)
                 yield record
             elif record.end > sizes[record.pack]:
-                self._table.apply(Mark(record, MarkKind.CORRUPT, 0))
+                self._table.apply(PackLogEntry(record, PackLogEntryKind.CORRUPT, 0))
         for number, pack in shrunk.items():
             pack.size, pack.is_unread = sizes[number], True
             if not pack.size:

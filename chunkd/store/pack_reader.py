@@ -14,7 +14,7 @@ from pathlib import Path
 from chunkd.store import pack_format
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import Layout
-from chunkd.store.pack_format import MARKER, PACKED_BYTES_MAX, PAGE_BYTES, Mark, PackId, Record
+from chunkd.store.pack_format import MARKER, PACKED_BYTES_MAX, PAGE_BYTES, PackId, PackLogEntry, Record
 from cluster.disk import Disk
 from cluster.limits import MIB
 
@@ -115,16 +115,16 @@ def read_pack_contents(disk: Disk, layout: Layout, pack: PackId, size: int) -> P
     )
 
 
-def read_marks(disk: Disk, layout: Layout, pack: PackId) -> list[Mark]:
+def read_pack_log_entries(disk: Disk, layout: Layout, pack: PackId) -> list[PackLogEntry]:
     """Return the valid entries of a pack's deletion log."""
     return read_log(disk, layout, pack, 0)[0]
 
 
-def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[Mark], bool]:
+def read_log(disk: Disk, layout: Layout, pack: PackId, start: int) -> tuple[list[PackLogEntry], bool]:
     """Return the valid entries of a pack's deletion log from offset `start`, and whether the log is intact: at least
     `start` bytes long, and without damaged entries after that offset."""
     data = _read_from_offset(disk, layout.pack_path(pack, ".log"), start)
-    marks = list(pack_format.decode_marks(pack, data or b""))
+    marks = list(pack_format.decode_pack_log_entries(pack, data or b""))
     return marks, data is not None and len(marks) == len(data) // pack_format.MARK_BYTES
 
 

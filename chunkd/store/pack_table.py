@@ -16,7 +16,14 @@ from itertools import islice
 import msgspec
 
 from chunkd.protocol.chunk_format import ID_BYTES
-from chunkd.store.pack_format import Mark, MarkKind, PackId, Record, decode_move, encode_move
+from chunkd.store.pack_format import (
+    PackId,
+    PackLogEntry,
+    PackLogEntryKind,
+    Record,
+    decode_move_log_entry,
+    encode_move_log_entry,
+)
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.sorted_entries import Entries, ids_after, locate_entry
 from chunkd.store.trash import HOUR_S, is_expired
@@ -47,7 +54,7 @@ class Pack(msgspec.Struct, array_like=True):
     expired_bytes: int = 0
     expired_hour: int | None = None
     log_bytes: int = 0
-    unlogged: list[Mark] = []
+    unlogged: list[PackLogEntry] = []
     is_unread: bool = False
     moved_to: dict[PackId, int] = {}
     moved_hour: int = 0
@@ -63,7 +70,7 @@ class Pack(msgspec.Struct, array_like=True):
         self.expired_hour = hour if self.expired_hour is None else min(hour, self.expired_hour)
 
 
-def group_of(name: ChunkName) -> int:
+def table_group_of_chunk(name: ChunkName) -> int:
     """Return the number of the array (group) that holds a chunk's table entry."""
     return name[0] * GROUPS + (int.from_bytes(name[1][:2].ljust(2, b"\0")) * GROUPS >> 16)
 
@@ -99,7 +106,7 @@ class PackTable:
     def find(self, name: ChunkName) -> Record | None:
         """Return a chunk's record, even if it is quarantined, or None."""
         with self.guard:
-            return find_record(self.groups.get(group_of(name), b""), name)
+            return find_record(self.groups.get(table_group_of_chunk(name), b""), name)
 
     def has_record(self, record: Record) -> bool:
         """Return whether this record is the current record of its chunk."""
@@ -108,7 +115,9 @@ class PackTable:
     def list_page(self, space: int, after: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` chunk ids greater than `after`, in order, omitting quarantined chunks."""
         found: list[bytes] = []
-        for group in filter(self.groups.__contains__, range(group_of((space, after)), (space + 1) * GROUPS)):
+        for group in filter(
+            self.groups.__contains__, range(table_group_of_chunk((space, after)), (space + 1) * GROUPS)
+        ):
             with self.guard:
                 ids = ids_after(self.groups[group], TABLE_ENTRY.size, after)
                 found += islice((one for one in ids if (space, one) not in self.corrupt), limit - len(found))
@@ -132,7 +141,7 @@ class PackTable:
         """Add a durable record to the table. If its chunk already has another record, one of the two is dropped."""
         name = record.name
         with self.guard:
-            entries = self.groups.setdefault(group_of(name), bytearray())
+            entries = self.groups.setdefault(table_group_of_chunk(name), bytearray())
             entry_slice = locate_entry(entries, TABLE_ENTRY.size, name[1])
             other = _decode_entry(name[0], entries[entry_slice])
             if other == record:
@@ -155,12 +164,12 @@ class PackTable:
             source, target = self.packs[record.pack], self.packs[successor.pack]
             if source.moved_to.get(target.id, 0) < successor.end:
                 self.record_move(source, target.id, max(target.size, successor.end))
-        self.mark(record, MarkKind.DROPPED)
+        self.mark(record, PackLogEntryKind.DROPPED)
 
     def record_move(self, source: Pack, target: PackId, size: int) -> None:
         """Record in the log of the pack `source` that some of its records were copied to the pack `target` (see
-        `encode_move`)."""
-        self.mark(encode_move(source.id.number, target, size), MarkKind.MOVED)
+        `encode_move_log_entry`)."""
+        self.mark(encode_move_log_entry(source.id.number, target, size), PackLogEntryKind.MOVED)
 
     def add_saved_group(self, group: int, entries: bytearray) -> None:
         """Merge one array (group) of entries from the saved pack table with the records that were stored since
@@ -175,7 +184,7 @@ class PackTable:
     def remove(self, record: Record) -> None:
         """Remove a record from the pack table, if it is there, without recording the removal in the pack's log."""
         with self.guard:
-            entries = self.groups.get(group_of(record.name), bytearray())
+            entries = self.groups.get(table_group_of_chunk(record.name), bytearray())
             entry_slice = locate_entry(entries, TABLE_ENTRY.size, record.name[1])
             if _decode_entry(record.name[0], entries[entry_slice]) == record:
                 del entries[entry_slice]
@@ -189,24 +198,24 @@ class PackTable:
             self.packs.pop(pack.id.number, None)
             self.unlogged.discard(pack.id.number)
 
-    def mark(self, record: Record, fate: MarkKind, hour: int | None = None) -> None:
+    def mark(self, record: Record, fate: PackLogEntryKind, hour: int | None = None) -> None:
         """Mark a record as deleted or corrupt (`fate`): update the pack table, and queue an entry for the pack's log.
         `hour` defaults to the current hour."""
-        mark = Mark(record, fate, int(self.wall() // HOUR_S) if hour is None else hour)
+        mark = PackLogEntry(record, fate, int(self.wall() // HOUR_S) if hour is None else hour)
         with self.guard:
             self.apply(mark)
             self.packs[record.pack].unlogged.append(mark)
             self.unlogged.add(record.pack)
 
-    def apply(self, mark: Mark) -> None:
+    def apply(self, mark: PackLogEntry) -> None:
         """Update the pack table for an entry of a pack's log: record a move, quarantine a record, or remove a record
         and count its bytes as deleted."""
         record = mark.record
         with self.guard:
-            if mark.fate == MarkKind.MOVED:
-                self.packs[record.pack].add_move(*decode_move(record), mark.hour)
+            if mark.fate == PackLogEntryKind.MOVED:
+                self.packs[record.pack].add_move(*decode_move_log_entry(record), mark.hour)
                 return
-            if mark.fate == MarkKind.CORRUPT:
+            if mark.fate == PackLogEntryKind.CORRUPT:
                 if self.has_record(record):
                     self.corrupt[record.name] = record
                 return
@@ -217,10 +226,10 @@ class PackTable:
             else:
                 pack.add_expired(record.size, mark.hour)
 
-    def is_trash(self, mark: Mark) -> bool:
+    def is_trash(self, mark: PackLogEntry) -> bool:
         """Return whether this entry of a pack's log moved its record to the trash, and the record has not expired there
         yet."""
-        return mark.fate == MarkKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
+        return mark.fate == PackLogEntryKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
 
     def expire_trash(self) -> None:
         """Move the trash bytes whose retention time has passed to the packs' expired bytes."""

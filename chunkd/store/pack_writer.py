@@ -17,8 +17,8 @@ from chunkd.store.pack_format import (
     ENTRY_BYTES,
     PAGE_BYTES,
     SALT_BYTES,
-    MarkKind,
     PackId,
+    PackLogEntryKind,
     Record,
     decode_entries,
     encode_entry,
@@ -139,7 +139,7 @@ class PackWriter:
                 if chunk.trashed_hour is None:
                     self._table.add_record(record)
                 else:
-                    self._table.mark(record, MarkKind.TRASHED, chunk.trashed_hour)
+                    self._table.mark(record, PackLogEntryKind.TRASHED, chunk.trashed_hour)
 
     def _pack_for(self, chunks: list[ChunkToPack]) -> Pack:
         """Return the pack to write these chunks to: the open pack if they fit and no other program has deleted or

@@ -19,7 +19,7 @@ from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import PACKED_BYTES_MAX, MarkKind, PackId, Record, is_intact, verified_content
+from chunkd.store.pack_format import PACKED_BYTES_MAX, PackId, PackLogEntryKind, Record, is_intact, verified_content
 from chunkd.store.pack_loader import PackLoader
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import ChunkToPack, PackWriter
@@ -148,13 +148,13 @@ class Packs:
                 is_good = True
                 with suppress(Unavailable):
                     self.append([ChunkToPack(name, *content)])
-                    self.folder.write_marks()
+                    self.folder.flush_deletion_logs()
                     return "good"
             if is_good and name not in self.table.corrupt:
                 if self.table.has_record(found[1]):
                     return "good"
             elif self.quarantine(found[1]):
-                self.folder.write_marks()
+                self.folder.flush_deletion_logs()
                 return "bad"
         return "missing"
 
@@ -164,7 +164,7 @@ class Packs:
             if not self.table.has_record(record):
                 return False
             if record.name not in self.table.corrupt:
-                self.table.mark(record, MarkKind.CORRUPT)
+                self.table.mark(record, PackLogEntryKind.CORRUPT)
                 self.folder.health.errors += 1
             return True
 
@@ -261,7 +261,7 @@ class Packs:
         replaces = any(chunk.name in self.table.corrupt for chunk in chunks)
         self.writer.append(chunks)
         if replaces and self.is_loaded:
-            self.folder.write_marks()
+            self.folder.flush_deletion_logs()
 
     def delete(self, names: Sequence[ChunkName], *, erase: bool) -> set[ChunkName]:
         """Move chunks to the trash, or with `erase` let them expire immediately. Return the chunks that had a record.
@@ -269,13 +269,13 @@ class Packs:
         Raises Unavailable (Loading).
         """
         self.require_loaded()
-        fate = MarkKind.DROPPED if erase or not self.table.trash_s else MarkKind.TRASHED
+        fate = PackLogEntryKind.DROPPED if erase or not self.table.trash_s else PackLogEntryKind.TRASHED
         deleted = set()
         with self.folder.change_lock:
             for record in filter(None, map(self.table.find, names)):
                 self.table.mark(record, fate)
                 deleted.add(record.name)
-            self.folder.write_marks()
+            self.folder.flush_deletion_logs()
         return deleted
 
     def run_maintenance(self, *, has_free_space: bool) -> None:
@@ -289,7 +289,7 @@ class Packs:
         folder, table = self.folder, self.table
         with folder.change_lock:
             self.loader.refresh()
-            folder.write_marks()
+            folder.flush_deletion_logs()
             if self.is_save_due and has_free_space:
                 table.changes = 0
                 with (
@@ -305,4 +305,4 @@ class Packs:
         """Close the open pack, and write the pending entries to the packs' deletion logs."""
         self.writer.close(self.writer.open_pack)
         if self.is_loaded:
-            self.folder.write_marks()
+            self.folder.flush_deletion_logs()

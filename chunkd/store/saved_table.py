@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from chunkd.store.layout import Layout, replace_file
 from chunkd.store.pack_format import Record
 from chunkd.store.pack_reader import PackFile
-from chunkd.store.pack_table import Pack, PackTable, find_record, group_of
+from chunkd.store.pack_table import Pack, PackTable, find_record, table_group_of_chunk
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE
@@ -57,7 +57,7 @@ class SavedTable:
 
     def find(self, name: ChunkName) -> Record | None:
         """Return the record that a chunk had when the pack table was saved, or None."""
-        return find_record(self.read_group(group_of(name)) or b"", name)
+        return find_record(self.read_group(table_group_of_chunk(name)) or b"", name)
 
 
 def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:

@@ -25,7 +25,7 @@ from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.errors import UNDECODABLE
 from cluster.log import get_logger
-from cluster.twin_files import decode_line, encode_line
+from cluster.twin_files import decode_checksummed_line, encode_checksummed_line
 
 PAGE_CHUNKS = 1000
 SAVE_INTERVAL_S = 60.0
@@ -85,7 +85,7 @@ class Scrub:
         with suppress(OSError, *UNDECODABLE):
             content = self._file.read_bytes()
             # Earlier releases wrote no trailing newline.
-            text = content if content.endswith(b"}") else decode_line(content)
+            text = content if content.endswith(b"}") else decode_checksummed_line(content)
             self._position = msgspec.json.decode(text, type=ScrubPosition)
 
     @property
@@ -153,16 +153,16 @@ class Scrub:
         self._saved_at = self._clock()
         fresh = self._file.with_name(f"{SCRUB}.new")
         with suppress(OSError):
-            fresh.write_bytes(encode_line(msgspec.json.encode(self._position)))
+            fresh.write_bytes(encode_checksummed_line(msgspec.json.encode(self._position)))
             fresh.replace(self._file)
 
     def _queue_next_chunks(self) -> bool:
         """Queue the next chunks to verify, starting a new scrub after the last chunk. Return False if the disk has no
         chunks."""
         if self._pack_progress() <= self._file_progress():
-            self._names.extend(self._next_records() or self._next_files())
+            self._names.extend(self._next_pack_records_to_scrub() or self._next_files_to_scrub())
         else:
-            self._names.extend(self._next_files() or self._next_records())
+            self._names.extend(self._next_files_to_scrub() or self._next_pack_records_to_scrub())
         if self._names:
             return True
         if self._position.chunk_id or self._position.pack is not None:
@@ -171,10 +171,10 @@ class Scrub:
             return self._queue_next_chunks()
         return False
 
-    def _next_records(self) -> list[Record]:
+    def _next_pack_records_to_scrub(self) -> list[Record]:
         return self._store.packs.records_after(self._position.pack, self._position.offset)
 
-    def _next_files(self) -> list[ChunkName]:
+    def _next_files_to_scrub(self) -> list[ChunkName]:
         for space in self._store.spaces() if self._store.count or self._store.is_loading else ():
             after = self._position.chunk_id if space == self._position.space else b""
             if space >= self._position.space and (ids := self._store.list_file_page(space, after, PAGE_CHUNKS)):

@@ -50,11 +50,11 @@ from chunkd.store.undelete import find_deleted
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_blocks, check_header
 from cluster.disk import DISK_FULL_ERRNOS, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.keep_marks import has_keep_mark
+from cluster.keep_marks import has_no_erase_marker
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
 from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
-from cluster.twin_files import twin_paths
+from cluster.twin_files import duplicate_file_paths
 from cluster.volumes import is_on_spinning_drive
 from cluster.waits import SyncTimes, TimedDisk
 
@@ -105,7 +105,7 @@ class Store:
         self._is_solid_state = is_on_spinning_drive(directory) is False
         self._format = WatchedFiles()
         self._limits = limits
-        self._is_deletion_suspended: Callable[[], bool] = lambda: has_keep_mark(directory, cluster_id)
+        self._is_deletion_suspended: Callable[[], bool] = lambda: has_no_erase_marker(directory, cluster_id)
         self.health = health or DiskHealth()
         self.seen = SeenRevisions(os.urandom(16))
         self.capacity = Capacity(self._disk, self._layout)
@@ -134,12 +134,12 @@ class Store:
             ),
         )
         try:
-            self._start(timings)
+            self._initialize_after_open(timings)
         except BaseException:
             self._disk.close(self._lock)
             raise
 
-    def _start(self, timings: Timings) -> None:
+    def _initialize_after_open(self, timings: Timings) -> None:
         self.check_mount()
         try:
             if self.health.state == "ok":
@@ -149,7 +149,8 @@ class Store:
             record_failure = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
             record_failure(error, "syncing the file system at startup")
         quarantined = map(
-            layout.parse_flat_file_name, layout.list_folder(self._disk, self._layout, self._layout.quarantine)
+            layout.parse_trash_or_quarantine_file_name,
+            layout.list_folder(self._disk, self._layout, self._layout.quarantine),
         )
         self._quarantined = {name: file_size(self._layout.quarantine_path(name)) for name in quarantined if name}
         self.capacity.load()
@@ -223,7 +224,7 @@ class Store:
         for name in [*self._quarantined]:  # a power failure may have brought back a quarantined file after its repair
             with self._locks.hold(name):
                 if self.has_chunks([name])[0]:
-                    self._clear_fault(name)
+                    self._clear_missing_and_quarantined(name)
             yield
         yield from self.capacity.measure_used_bytes()
 
@@ -300,8 +301,8 @@ class Store:
                         written[index] = writer
                 except TrilithError as error:
                     errors[index] = error
-            _finish_together(self._put_packed, packed, seen, errors)
-            _finish_together(self._finish_files, written, seen, errors)
+            _finish_puts_with_shared_sync(self._put_packed, packed, seen, errors)
+            _finish_puts_with_shared_sync(self._finish_file_puts, written, seen, errors)
         finally:
             for writer in writers:
                 self.discard_writer(writer)
@@ -322,7 +323,7 @@ class Store:
                     self._release_bytes(length)
             for name in by_name:
                 self.seen.record(name, seen)
-                self._clear_fault(name)
+                self._clear_missing_and_quarantined(name)
 
     def _has_valid_replica(self, name: ChunkName, seen: int) -> bool:
         """Return whether a small chunk already has a valid replica. While the pack table is loading, an existing record
@@ -341,18 +342,18 @@ class Store:
         if isinstance(writer, MemoryWriter):
             self.put(writer.name, memoryview(writer.data), writer.hashes, seen)
         else:
-            self._finish_files([writer], seen)
+            self._finish_file_puts([writer], seen)
 
-    def _finish_files(self, writers: Sequence[FileWriter], seen: int) -> None:
+    def _finish_file_puts(self, writers: Sequence[FileWriter], seen: int) -> None:
         self.health.check_writable()
         by_name = {writer.name: writer for writer in writers}
         for writer in by_name.values():
             writer.sync()
         with self._locks.hold(*by_name):
-            self._publish(by_name)
+            self._rename_to_final_names(by_name)
             for name in by_name:
                 self.seen.record(name, seen)
-                self._clear_fault(name)
+                self._clear_missing_and_quarantined(name)
                 self._record_opened(name)
 
     def discard_writer(self, writer: ChunkWriter) -> None:
@@ -361,7 +362,7 @@ class Store:
             writer.discard()
             self._release_bytes(writer.length)
 
-    def _publish(self, writers: dict[ChunkName, FileWriter]) -> None:
+    def _rename_to_final_names(self, writers: dict[ChunkName, FileWriter]) -> None:
         """Rename synced temporary files to their final names, durably. After an error, none of the new chunks is
         visible."""
         paths = {name: self._layout.chunk_path(name) for name in writers}
@@ -380,7 +381,7 @@ class Store:
             for name, writer in writers.items():
                 # Safe to list before the folder's sync: the old and the new file are both synced and identical.
                 if writer.open or name in existed:
-                    self._unhide(name)
+                    self._make_chunk_visible(name)
                 else:
                     # If the erase fails, the chunk still stays hidden.
                     with suppress(OSError), self._files.tracking_change(name, exists=False):
@@ -389,7 +390,7 @@ class Store:
         with self._guard:
             self._hidden.difference_update(writers)
 
-    def _unhide(self, name: ChunkName) -> None:
+    def _make_chunk_visible(self, name: ChunkName) -> None:
         with self._guard:
             self._hidden.discard(name)
 
@@ -408,9 +409,9 @@ class Store:
         if wrong is not None:
             self._quarantine(name)
             return False
-        self._unhide(name)
+        self._make_chunk_visible(name)
         self.seen.record(name, seen)
-        self._clear_fault(name)
+        self._clear_missing_and_quarantined(name)
         return True
 
     def _ensure_space_folders(self, space: int) -> None:
@@ -615,7 +616,7 @@ class Store:
                 # The file may already be gone.
                 with self._files.tracking_change(name, exists=False), suppress(FileNotFoundError):
                     self._trash.move_to_trash(name, erase=erase)
-            self._clear_fault(name)
+            self._clear_missing_and_quarantined(name)
 
     def undelete(self, names: Sequence[ChunkName]) -> list[bool]:
         """Restore the deleted chunks whose bytes are still on the disk, and return for each chunk whether it exists.
@@ -627,7 +628,7 @@ class Store:
             self.put(chunk.name, chunk.data, chunk.hashes, 0)
         return self.has_chunks(names)
 
-    def is_file_suspect(self, name: ChunkName) -> bool:
+    def has_bad_header_or_size(self, name: ChunkName) -> bool:
         """Return whether a chunk's file has a damaged header, or is shorter than its header says. Raises
         Unavailable."""
         try:
@@ -678,7 +679,7 @@ class Store:
         with self._guard:
             self._quarantined[name] = size
 
-    def _clear_fault(self, name: ChunkName) -> None:
+    def _clear_missing_and_quarantined(self, name: ChunkName) -> None:
         """Remove a chunk from the missing list and erase its quarantined file, after the chunk was stored again or
         deleted."""
         with self._guard:
@@ -774,7 +775,7 @@ class Store:
         another mount, or its file system has shut down."""
         if not self._format.have_changed():
             return False
-        self._format.watch(twin_paths(self._layout.format))
+        self._format.watch(duplicate_file_paths(self._layout.format))
         try:
             if bytes.fromhex(layout.read_format(self._layout.root).disk_id) == self.disk_id:
                 return False
@@ -782,7 +783,7 @@ class Store:
         except Refused:
             is_gone = True
         except OSError as error:
-            is_gone = error.errno not in OUT_OF_RESOURCES and not self._can_list()
+            is_gone = error.errno not in OUT_OF_RESOURCES and not self._can_list_disk_folder()
         self._format.close()
         return is_gone
 
@@ -794,11 +795,11 @@ class Store:
         with suppress(OSError):  # `check_mount` detects and reports these errors
             probe_for_writes(self._layout.format)
         try:
-            probe_by_reading(twin_paths(self._layout.format) if self._is_solid_state else ())
+            probe_by_reading(duplicate_file_paths(self._layout.format) if self._is_solid_state else ())
         except OSError as error:
             self.health.classify_error(error, f"reading {self._layout.root}")
 
-    def _can_list(self) -> bool:
+    def _can_list_disk_folder(self) -> bool:
         with suppress(OSError):
             return bool(self._disk.list_directory(self._layout.root))
         return False
@@ -821,7 +822,7 @@ class Store:
         return self.health.state, self.health.reason, total, free
 
 
-def _finish_together[T](
+def _finish_puts_with_shared_sync[T](
     finish: Callable[[list[T], int], None], by_index: dict[int, T], seen: int, errors: list[TrilithError | None]
 ) -> None:
     """Call `finish` once for a group of chunks that share their syncs. If it fails, store the error in `errors` for

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from chunkd.store.capacity import Capacity
-from chunkd.store.layout import Layout, empty_folder, flat_file_name, list_folder
+from chunkd.store.layout import Layout, empty_folder, list_folder, trash_or_quarantine_file_name
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import DISK_FULL_ERRNOS, Disk
 
@@ -55,7 +55,7 @@ class Trash:
                 with suppress(FileExistsError):  # another thread created the folder first
                     self._disk.make_new_directory(folder)
             try:
-                return self._capacity.rename(source, folder / flat_file_name(name))
+                return self._capacity.rename(source, folder / trash_or_quarantine_file_name(name))
             except FileNotFoundError:
                 if not self._disk.exists(source):
                     raise  # if the source exists, another thread just removed the folder, so retry

@@ -9,8 +9,8 @@ from contextlib import suppress
 from os import stat_result
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
-from chunkd.store.layout import Layout, flat_file_name, list_folder
-from chunkd.store.pack_format import PackId, marked_records, verified_content
+from chunkd.store.layout import Layout, list_folder, trash_or_quarantine_file_name
+from chunkd.store.pack_format import PackId, records_in_deletion_log, verified_content
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import ChunkToPack
 from chunkd.store.seen_revisions import ChunkName
@@ -28,19 +28,19 @@ def find_deleted(disk: Disk, layout: Layout, names: Set[ChunkName]) -> Iterator[
     yielded twice. Raises OSError."""
     for hour in list_folder(disk, layout, layout.trash):
         for name in names:
-            with suppress(OSError), PackFile(disk, layout.trash / hour / flat_file_name(name)) as file:
+            with suppress(OSError), PackFile(disk, layout.trash / hour / trash_or_quarantine_file_name(name)) as file:
                 chunk_id, hashes = compute_id_and_hashes(data := file.read(DATA_OFFSET, CHUNK_BYTES))
                 if chunk_id == name[1]:
                     yield ChunkToPack(name, data, hashes)
-    for pack in _latest_logs(disk, layout):
+    for pack in _packs_with_newest_logs(disk, layout):
         with suppress(OSError):  # compaction may have removed the pack in the meantime
-            for record in marked_records(pack, layout.pack_path(pack, ".log").read_bytes(), names):
+            for record in records_in_deletion_log(pack, layout.pack_path(pack, ".log").read_bytes(), names):
                 with PackFile(disk, layout.pack_path(pack)) as file:
                     if content := verified_content(record, file.read(record.offset, record.size)):
                         yield ChunkToPack(record.name, *content)
 
 
-def _latest_logs(disk: Disk, layout: Layout) -> Iterator[PackId]:
+def _packs_with_newest_logs(disk: Disk, layout: Layout) -> Iterator[PackId]:
     logs: dict[PackId, stat_result] = {}
     for pack in pack_ids(disk, layout, ".log"):
         with suppress(FileNotFoundError):

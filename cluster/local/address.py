@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from cluster.config import ChunkdConfig, Config, MemberConfig, parse_address
 from cluster.local.hints import trilith_executable
-from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_member_address, required_host
+from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_member_address, required_host_of_node
 from cluster.local.sections import Document, edit_config
 from cluster.ports import is_loopback, own_addresses, resolve_listen_address, routable_host_of, with_host
 
@@ -30,7 +30,7 @@ def local_node_address(config: Config, node: Server) -> str:
     return moved_member_address(config, node) or node.dial or node.listen
 
 
-def find_local_servers(config: Config) -> tuple[str, list[Server]]:
+def find_local_address_and_nodes(config: Config) -> tuple[str, list[Server]]:
     """Return this host's configured address, and the members and chunk daemons that run on this host.
 
     The host may have lost that address. Both values are empty for a single-machine cluster, and if the local files are
@@ -64,10 +64,10 @@ def find_local_servers(config: Config) -> tuple[str, list[Server]]:
     return hosts.popitem() if len(hosts) == 1 else ("", [])
 
 
-def lost_address(config: Config) -> str:
+def missing_configured_address(config: Config) -> str:
     """Return the address that this host's nodes are configured for if the host lost it, or else the empty string."""
-    host, nodes = find_local_servers(config)
-    return "" if any(map(is_this_host, {required_host(config, node) or host for node in nodes})) else host
+    host, nodes = find_local_address_and_nodes(config)
+    return "" if any(map(is_this_host, {required_host_of_node(config, node) or host for node in nodes})) else host
 
 
 def guess_new_address(lost: str) -> str:
@@ -82,9 +82,9 @@ def guess_new_address(lost: str) -> str:
     return host if len(found) == 1 and not is_loopback(host := found.pop()) else "NEW_ADDRESS"
 
 
-def address_advice(config: Config) -> str:
+def address_change_advice(config: Config) -> str:
     """Return a message with the command to run if this host has lost its address, or the empty string otherwise."""
-    if not (lost := lost_address(config)):
+    if not (lost := missing_configured_address(config)):
         return ""
     return (
         f"this host does not have the address {lost}; if its address has changed, run "

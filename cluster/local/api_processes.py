@@ -10,7 +10,7 @@ from cluster.config import Config, role_of
 from cluster.errors import Refused, TrilithError
 from cluster.identity import make_node_certificate, uses_tcp
 from cluster.limits import GIB
-from cluster.local.hosts import is_open_to_hosts, local_nodes_only
+from cluster.local.hosts import is_reachable_by_other_hosts, local_nodes_only
 from cluster.local.sections import Document, edit_config
 
 DEFAULT_APIS_MAX = 16
@@ -62,7 +62,7 @@ def adjust_api_count(config: Config, given: int | None, *, follows_load: bool = 
     # Keep the number of API processes if it is fixed, or if the files are not writable.
     with suppress(OSError, ValueError, TrilithError):
         recorded = int((config.display_path(config.run) / AUTOMATIC_FILE).read_text())
-        wanted = 1 if follows_load and not is_open_to_hosts(config) else default_api_count()
+        wanted = 1 if follows_load and not is_reachable_by_other_hosts(config) else default_api_count()
         own = local_nodes_only(config).api if recorded != wanted else ()
         if len(own) == recorded and len({replace(api, name="") for api in own}) == 1:
             config = set_api_count(config, wanted)

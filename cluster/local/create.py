@@ -47,20 +47,20 @@ from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE
 from cluster.limits import MIB, UNIX_PATH_BYTES_MAX
 from cluster.local.first_layout import LAYOUTS
-from cluster.local.forks import make_fork_runner, prepare_forks
+from cluster.local.forks import make_in_fork_node_runner, preload_modules_for_fork
 from cluster.local.hints import recover_command
 from cluster.local.hosts import is_this_host
-from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_public_ca, provide_certificate
+from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_own_client_facing_ca, install_or_issue_certificate
 from cluster.local.restored import RESTORED_FILE, SET_ASIDE_PREFIX, RestoreRecord, write_restore_record
 from cluster.local.role_logs import reason_in_last_line
 from cluster.local.settings import SHARED_SETTINGS
-from cluster.local.setup import Secrets, Setup, is_inside_cluster_folder
+from cluster.local.setup import HostConfigBackup, Secrets, is_inside_cluster_folder
 from cluster.local.supervisor import RUN_NAME, role_command
 from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for_size
-from cluster.machine import memory_bytes, whole_cores
+from cluster.machine import available_cores_rounded_up, memory_bytes
 from cluster.ports import free_loopback_ports, free_node_ports, join_listen, refuse_insecure_listen, wildcard_address
 from cluster.process import make_parent_death_hook
-from cluster.twin_files import FORMAT_NAME, disks_below, has_format_file, twin_paths
+from cluster.twin_files import FORMAT_NAME, disks_below, duplicate_file_paths, has_format_file
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
@@ -114,7 +114,7 @@ class RestoreSource:
     restored: RestoreRecord
     cluster_key: Path | None = None
     credentials: Path | None = None
-    setup: Setup | None = None
+    setup: HostConfigBackup | None = None
 
     @property
     def secrets(self) -> Secrets:
@@ -165,7 +165,7 @@ def initialize_cluster(
         if shape.is_server:
             (directory / APPLIED_VARIABLES_FILE).touch()
         _create_keys(config, shape, origin)
-        _prepare_node_folders(draft, config, origin, forks=forks and prepare_forks())
+        _prepare_node_folders(draft, config, origin, forks=forks and preload_modules_for_fork())
         if origin is None and not shape.is_server:  # a recovery restores this file from the backup
             write_file(directory / FIRST_LAYOUT_FILE, LAYOUTS[False].encode())
     except BaseException:
@@ -265,10 +265,10 @@ def _clean_up_interrupted_create(draft: Path) -> None:
 
 def _undo_disk_format(folder: Path, cluster_id: str) -> None:
     """Durably undo the formatting of a disk. No other file is removed, because the folder may hold unrelated data."""
-    formats = [*reversed(twin_paths(folder / FORMAT_NAME))]
+    formats = [*reversed(duplicate_file_paths(folder / FORMAT_NAME))]
     if any(file.exists() and cluster_id.encode() not in file.read_bytes() for file in formats):
         return
-    for file in (*formats, *twin_paths(folder / "temp" / FORMAT_NAME)):
+    for file in (*formats, *duplicate_file_paths(folder / "temp" / FORMAT_NAME)):
         file.unlink(missing_ok=True)
     for inner in (one for pattern in _DISK_FOLDERS for one in [*folder.glob(pattern)]):
         with suppress(OSError):  # folders that are not empty are kept
@@ -366,8 +366,12 @@ def _restore_host_files(config: Config, shape: ClusterOptions, origin: RestoreSo
             file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_file(file, content, 0o600)
     tls = config.path(config.identity.tls)
-    if config.s3.public_listen and shape.public is None and (has_public_ca(tls) or not (tls / CERTIFICATE).exists()):
-        provide_certificate(
+    if (
+        config.s3.public_listen
+        and shape.public is None
+        and (has_own_client_facing_ca(tls) or not (tls / CERTIFICATE).exists())
+    ):
+        install_or_issue_certificate(
             tls, PublicAccess(config.s3.public_url or "https://localhost"), filter(None, [shape.address])
         )
 
@@ -408,7 +412,7 @@ def _create_keys(config: Config, shape: ClusterOptions, origin: RestoreSource | 
     if shape.root_key is not None:
         identity.write_credentials(credentials, shape.root_key)
     if shape.public is not None:
-        provide_certificate(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
+        install_or_issue_certificate(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
     if not credentials.exists():
         identity.make_credentials(credentials)
     if not cluster_key.exists():
@@ -427,7 +431,7 @@ def _prepare_node_folders(draft: Path, config: Config, origin: RestoreSource | N
     """
     nodes = [node for node in config.nodes if isinstance(node, MemberConfig | ChunkdConfig)]
     tie = make_parent_death_hook()
-    for batch in batched(nodes, max(1, min(whole_cores(), memory_bytes() // (128 * MIB))), strict=False):
+    for batch in batched(nodes, max(1, min(available_cores_rounded_up(), memory_bytes() // (128 * MIB))), strict=False):
         with ExitStack() as stack:
             started = []
             for node in batch:
@@ -439,7 +443,8 @@ def _prepare_node_folders(draft: Path, config: Config, origin: RestoreSource | N
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
-                    preexec_fn=make_fork_runner(command) if forks else tie,  # noqa: PLW1509 - `tie` only calls prctl
+                    # `tie` only calls prctl.
+                    preexec_fn=make_in_fork_node_runner(command) if forks else tie,  # noqa: PLW1509
                 )
                 started.append((node.name, stack.enter_context(process)))
             for name, process in started:

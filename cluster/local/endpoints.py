@@ -14,7 +14,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import start_command
 from cluster.local.waiting import describe_autojoin_wait
-from cluster.work_folder import active_folder, folder_identity, is_supervised
+from cluster.work_folder import folder_identity, is_supervised, work_folder_if_running
 
 ENDPOINTS_FILE = "endpoints.json"
 
@@ -68,7 +68,7 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
     Raises Unavailable (NotRunning) if the cluster is not up, Unavailable (NoApiHere) if this host has no API process,
     and Refused (BadEndpoints) if the file is invalid.
     """
-    directory = active_folder(directory)
+    directory = work_folder_if_running(directory)
     file = directory / ENDPOINTS_FILE
     try:
         found = msgspec.json.decode(file.read_bytes(), type=Endpoints)

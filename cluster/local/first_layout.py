@@ -27,7 +27,7 @@ def was_created_as_server(config: Config) -> bool:
         return config.s3.like_minio
 
 
-def record_first_layout(config: Config) -> None:
+def record_creating_command(config: Config) -> None:
     """Write `layout.first`, which records whether `trilith server` created the cluster, unless it exists. Later setting
     changes then cannot alter the result of `was_created_as_server`.
 

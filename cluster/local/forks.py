@@ -16,7 +16,7 @@ from typing import NoReturn
 
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
-from cluster.installed import record_packages
+from cluster.installed import record_package_install_times
 from cluster.process import READY_VARIABLE, make_parent_death_hook, release_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
@@ -29,7 +29,7 @@ An API process imports its additional modules after the fork, while the members 
 _INTERNED_STRINGS_RESERVE = 15_000
 
 
-def prepare_forks() -> bool:
+def preload_modules_for_fork() -> bool:
     """Import the modules that nodes share, and return whether this process can be forked. Call it outside
     `trio.run`."""
     if len(os.listdir("/proc/self/task")) > 1:  # a lock that another thread holds would stay locked in the fork
@@ -40,13 +40,13 @@ def prepare_forks() -> bool:
         importlib.import_module("setproctitle")
     except ImportError:  # the node then fails in its own process, and logs the reason
         return False
-    record_packages()
+    record_package_install_times()
     _grow_intern_table()
     release_memory()
     return True
 
 
-def make_fork_runner(
+def make_in_fork_node_runner(
     command: list[str], ready: int | None = None, kept: Collection[int] = (), /, **variables: str
 ) -> Callable[[], None]:
     """Return a `preexec_fn` that runs a `role_command` directly in the forked child, without an exec.

@@ -173,10 +173,10 @@ def own_host_address(config: Config) -> str:
 
 
 def _runs_on_this_host(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
-    return (host := required_host(config, node)) is None or is_this_host(host)
+    return (host := required_host_of_node(config, node)) is None or is_this_host(host)
 
 
-def required_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
+def required_host_of_node(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
     """Return the name or address that a host must have to run the node, or None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
         return node.host
@@ -237,6 +237,6 @@ def _is_own_address(host: str) -> bool:
         return False
 
 
-def is_open_to_hosts(config: Config) -> bool:
+def is_reachable_by_other_hosts(config: Config) -> bool:
     """Return whether the members listen on addresses that other hosts can reach, whether or not any host has joined."""
     return any(routable_host_of(parse_address(member.dial or member.listen, config.base)) for member in config.member)

@@ -20,7 +20,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.host_files import RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
 from cluster.local.sections import locked_for_change
-from cluster.local.supervisor import wait_until_stored
+from cluster.local.supervisor import wait_until_saved_to_drives
 from cluster.process import process_start_time, read_pid
 
 OVERLAP_S = 2 * 3600
@@ -106,7 +106,7 @@ def wait_until_keys_loaded(config: Config) -> None:
     Raises Unavailable (NotStored) if the files do not reach the drives, and Unavailable (KeysNotLoaded) if a process
     does not load them in time.
     """
-    wait_until_stored(Path(config.base))
+    wait_until_saved_to_drives(Path(config.base))
     deadline = time.monotonic() + LOAD_S
     while late := apis_with_outdated_keys(config):
         if time.monotonic() > deadline:

@@ -13,7 +13,7 @@ from cluster.config import FILE_NAME
 from cluster.errors import Refused
 from cluster.host_files import COPY_FILE, TOP_LEVEL_FILES
 from cluster.local.accounts import chown_hint, user_name
-from cluster.work_folder import LOCK_FILE, RUN_NAME, active_folder, is_supervised, persistent_folder_of
+from cluster.work_folder import LOCK_FILE, RUN_NAME, is_supervised, persistent_folder_of, work_folder_if_running
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
@@ -42,13 +42,14 @@ def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MAR
 
 
 def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
-    """Return the cluster's owner (see `owner_of`), or None if this user can write there without locking the owner out.
+    """Return the cluster's owner (see `cluster_owner_stat`), or None if this user can write there without locking the
+    owner out.
 
     Raises Refused (WrongOwner) if root would write through another user's symbolic link.
     """
-    live = active_folder(folder)
+    live = work_folder_if_running(folder)
     try:
-        owner = owner_of(live, mark)
+        owner = cluster_owner_stat(live, mark)
     except OSError:  # the command creates the folder later, or reports the error
         owner = None
     if owner is None or owner.st_uid == os.geteuid():
@@ -62,7 +63,7 @@ def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_resul
     return owner
 
 
-def owner_of(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
+def cluster_owner_stat(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
     """Return the stat result whose uid and gid identify the owner of a cluster. Raises OSError if stat fails.
 
     A volume often belongs to a different user than the cluster on it. So the subfolder in `mark`, which has the form
@@ -95,7 +96,7 @@ def _refuse_user_owned_symlinks(folder: Path) -> None:
 
 def wrong_user_error(folder: Path) -> Refused:
     """Return the error for a user who is neither the cluster's owner nor root."""
-    uid = owner_of(next(filter(os.path.exists, (folder, *folder.absolute().parents)))).st_uid
+    uid = cluster_owner_stat(next(filter(os.path.exists, (folder, *folder.absolute().parents)))).st_uid
     return Refused(
         "WrongOwner",
         f"{persistent_folder_of(str(folder))} belongs to user {user_name(uid)}; run this command with sudo, "

@@ -90,7 +90,7 @@ class PublicAccess:
         return "127.0.0.1" if host.rpartition(".")[2] == "localhost" else host if is_loopback(host) else ""
 
 
-def provide_certificate(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
+def install_or_issue_certificate(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
     """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`.
 
     Raises Refused (BadKeys) for an unusable certificate or key, and Refused (BadName) for a name that the CA may not
@@ -107,7 +107,7 @@ def provide_certificate(folder: Path, access: PublicAccess, hosts: Iterable[str]
 
 def validate_public_access(folder: Path, access: PublicAccess) -> None:
     """Validate the certificate or names in `access` without changing anything. Raises the same errors as
-    `provide_certificate`."""
+    `install_or_issue_certificate`."""
     if access.certificate is not None:
         _load_certificate_chain(access.certificate, access.key or access.certificate)
     else:
@@ -132,7 +132,7 @@ def _load_certificate_chain(certificate: Path, key: Path) -> list[x509.Certifica
         raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
 
 
-def has_public_ca(folder: Path) -> bool:
+def has_own_client_facing_ca(folder: Path) -> bool:
     """Return whether the cluster issued the client-facing certificate itself, and so can issue another one."""
     if not all((folder / name).exists() for name in PUBLIC_FILES):
         return False
@@ -146,7 +146,7 @@ def add_certificate_names(folder: Path, names: Iterable[str], hosts: Iterable[st
     invalid name.
     """
     names = [*names]
-    if not has_public_ca(folder):
+    if not has_own_client_facing_ca(folder):
         replace_ca_and_certificate(folder, names, hosts)
     left_out = _names_not_permitted(folder, names)
     wanted = [_parse_general_name(name) for name in names if name not in left_out]
@@ -167,22 +167,22 @@ def replace_ca_and_certificate(folder: Path, names: Iterable[str], hosts: Iterab
     )
 
 
-def extend_validity(folder: Path) -> None:
+def renew_certificate_dates(folder: Path) -> None:
     """Reissue the certificate with new validity dates. Its names, key and CA do not change, so key pins stay valid."""
     _write_certificate(folder, _subject_alt_names(folder))
 
 
-def extend_validity_if_due(folder: Path) -> None:
+def renew_certificate_if_due(folder: Path) -> None:
     """Reissue a cluster-issued certificate if it expires soon, has too long a lifetime, or is not valid yet.
 
     Raises OSError or Refused (BadKeys) if its files are unusable.
     """
     try:
-        if has_public_ca(folder):
+        if has_own_client_facing_ca(folder):
             found, now = _read_certificate(folder, CERTIFICATE), datetime.now(UTC)
             begins, ends = found.not_valid_before_utc, found.not_valid_after_utc
             if not begins <= now < ends - RENEW_BEFORE_EXPIRY or ends - begins > LIFETIME_MAX:
-                extend_validity(folder)
+                renew_certificate_dates(folder)
     except ValueError as error:
         raise Refused("BadKeys", f"the certificate for clients in {folder} cannot be renewed: {error}") from error
 
@@ -192,7 +192,9 @@ def is_renewal_of(folder: Path, pem: bytes) -> bool:
     CA."""
     try:
         other = x509.load_pem_x509_certificate(pem)
-        return has_public_ca(folder) and [*other.extensions] == [*_read_certificate(folder, CERTIFICATE).extensions]
+        return has_own_client_facing_ca(folder) and [*other.extensions] == [
+            *_read_certificate(folder, CERTIFICATE).extensions
+        ]
     except ValueError:
         return False
 
@@ -205,7 +207,7 @@ def require_permitted_names(folder: Path, names: Iterable[str]) -> None:
 
 def name_constraint_advice(folder: Path, wanted: Iterable[str]) -> str | None:
     """Return advice for the operator if the cluster's CA may not certify one of these names, or else None."""
-    if not has_public_ca(folder) or not (names := _names_not_permitted(folder, wanted)):
+    if not has_own_client_facing_ca(folder) or not (names := _names_not_permitted(folder, wanted)):
         return None
     command = shlex.join(["trilith", "certificate", "renew", "--new-ca", *names])
     return (

@@ -12,7 +12,16 @@ from typing import Any
 
 import msgspec
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, dump_values, load, parse_toml, validate_config
+from cluster.config import (
+    FILE_NAME,
+    ChunkdConfig,
+    Config,
+    TcpAddress,
+    dump_raw_config,
+    load,
+    parse_toml,
+    validate_config,
+)
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
@@ -39,9 +48,9 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
         change(wanted)
         config = validate_config(deepcopy(wanted) | base, source or file)
         if wanted != current:
-            after = dump_values(wanted).encode()
+            after = dump_raw_config(wanted).encode()
             # If the file was edited by hand, change its text in place to keep the comments and formatting.
-            if before != dump_values(current).encode() or parse_toml(after, file) != wanted:
+            if before != dump_raw_config(current).encode() or parse_toml(after, file) != wanted:
                 from cluster.local.toml_text import edit_toml_text  # imported lazily to save memory in all forks
 
                 after = encode_like(before, edit_toml_text(decode_text(before), wanted))

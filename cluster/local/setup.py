@@ -17,17 +17,18 @@ from cluster.config import FILE_NAME, Config, load, validate_config
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.host_files import HOST_FILES
 from cluster.identity import file_version, read_cluster_keys
-from cluster.local.address import lost_address
+from cluster.local.address import missing_configured_address
 from cluster.local.hosts import local_nodes_only, own_host_address
 from cluster.sealing import Sealer
 
 _PURPOSE = "setup of a host"
 """The associated data with which the secrets are encrypted. It contains spaces, so it cannot equal an access key."""
 _LAYOUTS = {True: "layout server", False: "layout up"}
-"""Pseudo node names that record a host's folder layout in `Setup.nodes`, keyed by whether `trilith server` runs the
-host.
+"""Pseudo node names that record a host's folder layout in `HostConfigBackup.nodes`, keyed by whether `trilith server`
+runs the host.
 
-A new field in `Setup` is not possible, because earlier releases would refuse it. No real node can have such a name.
+A new field in `HostConfigBackup` is not possible, because earlier releases would refuse it. No real node can have such
+a name.
 """
 
 
@@ -66,7 +67,7 @@ class Secrets(msgspec.Struct, frozen=True):
         return "Secrets([hidden])"
 
 
-class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class HostConfigBackup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A host's configuration and secrets, as stored in mirrors and backups.
 
     `values` is the content of `cluster.toml`. `nodes` lists the host's nodes. `host` is its address, which is empty in
@@ -102,12 +103,12 @@ class Setup(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return None
 
 
-def pack_setup(config: Config) -> bytes:
-    """Return this host's configuration and secrets as an encoded `Setup`, for a metadata mirror or a backup. Unreadable
-    files are left out."""
+def encode_host_config_backup(config: Config) -> bytes:
+    """Return this host's configuration and secrets as an encoded `HostConfigBackup`, for a metadata mirror or a backup.
+    Unreadable files are left out."""
     config = _reload_config(config)
     files, sealed = {}, b""
-    for name, file in _setup_files(config).items():
+    for name, file in _host_config_backup_files(config).items():
         with suppress(OSError):
             files[name] = file.read_bytes()
     with suppress(Refused):
@@ -121,24 +122,30 @@ def pack_setup(config: Config) -> bytes:
     del values["alerts"]  # earlier releases refuse this section even if it is empty
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
-        _with_checksum(Setup(values, own_host_address(config) or lost_address(config), nodes, sealed))
+        _with_checksum(
+            HostConfigBackup(values, own_host_address(config) or missing_configured_address(config), nodes, sealed)
+        )
     )
 
 
-def unpack_setup(packed: bytes) -> Setup | None:
+def decode_host_config_backup(packed: bytes) -> HostConfigBackup | None:
     """Decode a host's stored configuration and secrets. Returns None if the data is empty or corrupt, or if it has
     settings of a later release."""
     with suppress(Refused, *UNDECODABLE):
-        setup = msgspec.msgpack.decode(packed, type=Setup)
+        setup = msgspec.msgpack.decode(packed, type=HostConfigBackup)
         if (not setup.checksum or setup == _with_checksum(setup)) and setup.config.member:
             return setup
     return None
 
 
-def setup_version(config: Config) -> object:
-    """Return a value that changes whenever one of the configuration or secret files that `pack_setup` stores
-    changes."""
-    files = (Path(config.base, FILE_NAME), config.path(config.identity.cluster_key), *_setup_files(config).values())
+def host_config_files_version(config: Config) -> object:
+    """Return a value that changes whenever one of the configuration or secret files that `encode_host_config_backup`
+    stores changes."""
+    files = (
+        Path(config.base, FILE_NAME),
+        config.path(config.identity.cluster_key),
+        *_host_config_backup_files(config).values(),
+    )
     return tuple(map(file_version, files))
 
 
@@ -154,7 +161,7 @@ def is_inside_cluster_folder(name: str) -> bool:
     return not Path(name).is_absolute() and ".." not in Path(name).parts
 
 
-def _with_checksum(setup: Setup) -> Setup:
+def _with_checksum(setup: HostConfigBackup) -> HostConfigBackup:
     return replace(setup, checksum=blake3(msgspec.msgpack.encode(replace(setup, checksum=b""))).digest(16))
 
 
@@ -164,7 +171,7 @@ def _reload_config(config: Config) -> Config:
     return config
 
 
-def _setup_files(config: Config) -> dict[str, Path]:
+def _host_config_backup_files(config: Config) -> dict[str, Path]:
     named = filter(is_inside_cluster_folder, (config.metrics.token_file, *referenced_files(config)))
     own = {one.name: config.host_file(one.name) for one in HOST_FILES if one.in_setup}
     return {name: Path(config.base, name) for name in named} | own

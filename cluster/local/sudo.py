@@ -110,7 +110,7 @@ def readable_input_path[P: Path | None](file: P) -> P | Path:
     """
     if file is None or not started_as_root() or os.access(file.absolute(), os.R_OK):
         return file
-    with as_invoking_user(), _pin_path(file) as found:
+    with as_invoking_user(), _open_path_without_symlink_races(file) as found:
         source = os.open(found, os.O_RDONLY)
     folder = tempfile.mkdtemp(prefix="trilith-input-")
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
@@ -130,7 +130,10 @@ def needs_root_to_write(folder: Path) -> bool:
 
 def write_as_root(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> None:
     """Replace a file as root, atomically and durably, with mode 0600. Raises OSError if that fails."""
-    with as_invoking_user(), _pin_path(file.parent, new_mode=0o700 if makes_folder else 0) as folder:
+    with (
+        as_invoking_user(),
+        _open_path_without_symlink_races(file.parent, new_mode=0o700 if makes_folder else 0) as folder,
+    ):
         with tempfile.NamedTemporaryFile(dir=folder, prefix=f"{file.name}.", delete_on_close=False) as draft:
             shutil.copyfileobj(content, draft)
             sync_file(draft)
@@ -146,7 +149,7 @@ def give_folder_to_owner(folder: Path) -> None:
     if not started_as_root() or _is_writable(_nearest_existing_path(folder)):
         return
     if os.path.exists(folder) or os.access(_nearest_existing_path(folder), os.X_OK):
-        with as_invoking_user(), _pin_path(folder, new_mode=0o755) as found:
+        with as_invoking_user(), _open_path_without_symlink_races(folder, new_mode=0o755) as found:
             _chown_if_empty(found)
     require_access(folder, os.W_OK)
 
@@ -158,7 +161,7 @@ def give_drive_to_owner(folder: Path) -> None:
     `give_folder_to_owner`.
     """
     if started_as_root() and not _is_writable(point := _nearest_existing_path(folder)):
-        with as_invoking_user(), _pin_path(point) as found:
+        with as_invoking_user(), _open_path_without_symlink_races(point) as found:
             if is_mount_point(found):
                 _chown_if_empty(found)
         require_access(folder, os.W_OK)
@@ -195,7 +198,7 @@ def _nearest_existing_path(path: Path) -> Path:
 
 
 @contextmanager
-def _pin_path(path: Path, *, new_mode: int = 0) -> Iterator[Path]:
+def _open_path_without_symlink_races(path: Path, *, new_mode: int = 0) -> Iterator[Path]:
     """Open a path step by step, and yield a /proc/self/fd name for it that no later rename or link can redirect.
 
     With `new_mode`, missing folders are created. Raises OSError, also for a link that the cluster's owner could have

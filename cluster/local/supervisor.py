@@ -57,14 +57,14 @@ from cluster.local.exits import (
     wait_for_exit,
     wait_readable,
 )
-from cluster.local.forks import make_fork_runner, prepare_forks
+from cluster.local.forks import make_in_fork_node_runner, preload_modules_for_fork
 from cluster.local.hosts import local_nodes_only
 from cluster.local.log_pipe import LogPipe
 from cluster.local.stderr_echo import WarningEcho
 from cluster.log import get_logger
 from cluster.lost_reports import flag_disks_under_replicated
 from cluster.memory import export_host_roles
-from cluster.ports import KEPT_PORTS_VARIABLE, EarlyPort, local_dial_address
+from cluster.ports import KEPT_PORTS_VARIABLE, StartupListenSocket, local_dial_address
 from cluster.process import (
     CRASHED_VARIABLE,
     READY_VARIABLE,
@@ -75,9 +75,9 @@ from cluster.process import (
     remove_pid,
     write_pid,
 )
-from cluster.tasks import move_on_after_running
-from cluster.twin_files import FORMAT_NAME, twin_paths
-from cluster.work_folder import LOCK_FILE, active_folder, is_work_folder, persistent_folder_of
+from cluster.tasks import move_on_after_unfrozen_time
+from cluster.twin_files import FORMAT_NAME, duplicate_file_paths
+from cluster.work_folder import LOCK_FILE, is_work_folder, persistent_folder_of, work_folder_if_running
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
@@ -90,7 +90,7 @@ STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
 STORE_SUFFIX, STORED = ".store", "stored"
-"""The suffix of the request file of `wait_until_stored`, and the file's content after a success.
+"""The suffix of the request file of `wait_until_saved_to_drives`, and the file's content after a success.
 
 Any other content describes the cause of a failure.
 """
@@ -112,7 +112,7 @@ def role_command(role: str, config_file: Path, name: str, *arguments: str) -> li
 
 
 @dataclass
-class Child:
+class SupervisedNode:
     """One supervised node, and the history of its process."""
 
     node: NodeConfig
@@ -182,15 +182,15 @@ def acquire_supervisor_lock(run: Path, *, creates: bool = True) -> int:
 
 def supervisor_pid(folder: Path) -> int | None:
     """Return the pid of the supervisor that runs on a folder, or None. The pid file may be in its work folder."""
-    return read_pid(active_folder(folder) / RUN_NAME / PID_FILE)
+    return read_pid(work_folder_if_running(folder) / RUN_NAME / PID_FILE)
 
 
-def live_config(folder: Path) -> Config:
+def load_supervisor_config(folder: Path) -> Config:
     """Load the configuration from the folder that the running supervisor watches for changes and requests.
 
     Raises Refused (BadConfig) if it is missing or invalid.
     """
-    return load(active_folder(folder) / FILE_NAME)
+    return load(work_folder_if_running(folder) / FILE_NAME)
 
 
 def already_running_error(folder: Path) -> Refused:
@@ -219,7 +219,7 @@ def keep_pid_file(run: Path) -> Iterator[None]:
             signal.signal(signal.SIGUSR1, before)
 
 
-def wait_until_stored(folder: Path) -> None:
+def wait_until_saved_to_drives(folder: Path) -> None:
     """Wait until the supervisor has copied the current files of a work folder (the temporary copy of the settings and
     keys from which a host runs) to the drives.
 
@@ -273,7 +273,7 @@ def _send_request(run: Path, request: str) -> bool:
     return supervisor.send_signal(signal.SIGUSR1)
 
 
-def _writes_chunks(child: Child) -> bool:
+def _writes_chunks(child: SupervisedNode) -> bool:
     return not isinstance(child.node, MemberConfig | ChunkdConfig)
 
 
@@ -290,9 +290,9 @@ class Supervisor:
         *,
         say: Callable[[str], None],
         ports: Mapping[str, tuple[str, str]],
-        early: EarlyPort | None = None,
+        early: StartupListenSocket | None = None,
     ) -> None:
-        self._early = early or EarlyPort()
+        self._early = early or StartupListenSocket()
         self._config = config
         self._run = config.path(config.run)
         self._show_message = say
@@ -306,7 +306,7 @@ class Supervisor:
         event."""
         # One thread per node, because its drive may hang.
         self._folder_check_limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))
-        self.children = [Child(node, self._command_line(node)) for node in config.nodes]
+        self.children = [SupervisedNode(node, self._command_line(node)) for node in config.nodes]
 
     def _command_line(self, node: NodeConfig) -> list[str]:
         extra: list[str] = []
@@ -331,7 +331,7 @@ class Supervisor:
         )
 
     @property
-    def starting_names(self) -> frozenset[str]:
+    def starting_node_names(self) -> frozenset[str]:
         """The names of the children that are not ready yet but have not failed."""
         return frozenset(child.name for child in self.children if not child.was_ready and not child.failure)
 
@@ -341,13 +341,13 @@ class Supervisor:
         return {child.name: child.failure for child in self.children if child.failure}
 
     @property
-    def stopped_names(self) -> frozenset[str]:
+    def stopped_node_names(self) -> frozenset[str]:
         """Names of the children that are not restarted, or were stopped on request."""
         return frozenset(child.name for child in self.children if child.given_up is not None or child.paused)
 
     def fork_children(self) -> None:
         """Start the children as forks, where that is possible. Call it just before the `trio.run` of `running`."""
-        for child in self.children if prepare_forks() else ():
+        for child in self.children if preload_modules_for_fork() else ():
             with contextlib.suppress(OSError):  # `running` tries again, and reports the error
                 if read_pid(self._pid_file(child.name)) is None:
                     child.forked = self._start_process(child, forks=True)
@@ -358,7 +358,7 @@ class Supervisor:
         """Keep all processes running. When the context exits, stop them in order and wait for them."""
         self._run.mkdir(mode=0o700, parents=True, exist_ok=True)
         async with trio.open_nursery() as nursery:
-            await nursery.start(self._serve_requests, nursery)
+            await nursery.start(self._serve_start_stop_requests, nursery)
             for child in self.children:
                 nursery.start_soon(self._supervise, child)
             try:
@@ -384,20 +384,20 @@ class Supervisor:
             # Flag the disks now, because no pid file remains to reveal the crash at the next start.
             await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
-    async def stop_for_failed_drive(self, child: Child) -> None:
+    async def stop_for_failed_drive(self, child: SupervisedNode) -> None:
         """Stop a child whose drive has failed, and keep it down until a start is requested."""
-        if child.name not in self.stopped_names and not child.stopping.is_set():
+        if child.name not in self.stopped_node_names and not child.stopping.is_set():
             child.paused, child.is_drive_failed, child.start_requested = True, True, trio.Event()
             await self._stop_child(child)
 
-    async def _supervise(self, child: Child) -> None:
+    async def _supervise(self, child: SupervisedNode) -> None:
         try:
             async with child.log.forwarding_to_file(partial(self.log_file, child.name), WarningEcho(child.name).show):
                 await self._keep_running(child)
         finally:
             child.supervision_finished.set()
 
-    async def _keep_running(self, child: Child) -> None:
+    async def _keep_running(self, child: SupervisedNode) -> None:
         timings = self._config.timings
         backoff = timings.restart_backoff_min_s
         await self._stop_orphan(child)
@@ -415,11 +415,11 @@ class Supervisor:
                 backoff = timings.restart_backoff_min_s
                 continue
             # Check for data before the process runs, because the drive may be mounted just before the process exits.
-            lacked_data = await self._has_data(child.node) is False
+            lacked_data = await self._node_folder_has_data(child.node) is False
             if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
             started = trio.current_time()
-            status = await self._run_once(child)
+            status = await self._run_process_until_exit(child)
             if child.stopping.is_set():
                 return
             if child.paused:
@@ -429,7 +429,7 @@ class Supervisor:
                 child.given_up = status
                 awaits_data = lacked_data and status == RoleExit.CONFIG
                 self._report_not_restarted(child, status, awaits_data=awaits_data)
-                await (self._wait_for_data(child) if awaits_data else child.start_requested.wait())
+                await (self._wait_for_node_data(child) if awaits_data else child.start_requested.wait())
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
                 continue
@@ -447,7 +447,7 @@ class Supervisor:
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
-    def _report_not_restarted(self, child: Child, code: int, *, awaits_data: bool) -> None:
+    def _report_not_restarted(self, child: SupervisedNode, code: int, *, awaits_data: bool) -> None:
         # A member logs "retired" when it has moved or was replaced, as two members do whenever a cluster grows to three
         # hosts.
         is_retired = child.log.last_event() == "retired"
@@ -464,24 +464,26 @@ class Supervisor:
         elif not child.is_replaceable or child.failure != previous_failure:
             self._report(child.failure)
 
-    async def _wait_for_data(self, child: Child) -> None:
+    async def _wait_for_node_data(self, child: SupervisedNode) -> None:
         """Wait until a node's data appears in its folder, or until its start is requested."""
         while True:
             with trio.move_on_after(_MOUNT_CHECK_S):
                 await child.start_requested.wait()
                 return
-            if await self._has_data(child.node):
+            if await self._node_folder_has_data(child.node):
                 self._report(f"the folder of {child.name} is back")
                 return
 
-    async def _has_data(self, node: NodeConfig) -> bool | None:
+    async def _node_folder_has_data(self, node: NodeConfig) -> bool | None:
         """Return whether a node's folder contains data that no command is still creating.
 
         Returns None if the node has no folder, or if its folder does not respond.
         """
         if isinstance(node, ChunkdConfig | MemberConfig):
             folder = self._config.unresolved_path(node.directory)
-            data = twin_paths(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
+            data = (
+                duplicate_file_paths(folder / FORMAT_NAME) if isinstance(node, ChunkdConfig) else [folder / "journal"]
+            )
             with trio.move_on_after(_MOUNT_CHECK_S):
                 return await trio.to_thread.run_sync(
                     lambda: any(map(os.path.exists, data)) and not os.path.exists(f"{folder}.replacing"),
@@ -490,11 +492,11 @@ class Supervisor:
                 )
         return None
 
-    def _failure_message(self, child: Child, what: str) -> str:
+    def _failure_message(self, child: SupervisedNode, what: str) -> str:
         why = child.log.last_failure_reason()
         return f"{child.name} {what}{': ' + why if why else ''}; see {self.log_file(child.name)}"
 
-    async def _serve_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
+    async def _serve_start_stop_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
             self._handle_requests(nursery)  # requests that arrived before the handler was installed
             task_status.started()
@@ -516,7 +518,7 @@ class Supervisor:
                 nursery.start_soon(self._remove_child, child, nursery)
         for name in self._consume_request_files(STOP_SUFFIX):
             child = children.get(name)
-            if child is not None and child.name not in self.stopped_names and not child.stopping.is_set():
+            if child is not None and child.name not in self.stopped_node_names and not child.stopping.is_set():
                 child.paused, child.start_requested = True, trio.Event()
                 nursery.start_soon(self._stop_child, child)
         for name in self._consume_request_files(START_SUFFIX):
@@ -547,11 +549,11 @@ class Supervisor:
         with self._report_errors(f"{name} is not started"):
             node = local_nodes_only(load(self._file)).node_named(name)
             if isinstance(node, ChunkdConfig | MemberConfig):
-                child = Child(node, self._command_line(node))
+                child = SupervisedNode(node, self._command_line(node))
                 self.children.append(child)
                 nursery.start_soon(self._supervise, child)
 
-    async def _remove_child(self, child: Child, nursery: trio.Nursery) -> None:
+    async def _remove_child(self, child: SupervisedNode, nursery: trio.Nursery) -> None:
         """Stop a node that is marked as `stopping`, and remove it from the children."""
         await self._stop_child(child)
         await child.supervision_finished.wait()
@@ -560,7 +562,7 @@ class Supervisor:
         if child.readd_after_removal and not self._is_shutting_down:
             self._add_child(child.name, nursery)
 
-    async def _stop_orphan(self, child: Child) -> None:
+    async def _stop_orphan(self, child: SupervisedNode) -> None:
         """Stop a node's process that a killed supervisor left behind.
 
         The process has received SIGTERM, but may still hold the node's folder and sockets, which a second process could
@@ -575,7 +577,7 @@ class Supervisor:
                 if await exits_within(orphan, timeout_s):
                     return
 
-    async def _run_once(self, child: Child) -> ExitStatus:
+    async def _run_process_until_exit(self, child: SupervisedNode) -> ExitStatus:
         """Start a child's process, wait until it exits, and return its exit status."""
         pid_file = self._pid_file(child.name)
         child.was_ready = False
@@ -607,7 +609,7 @@ class Supervisor:
             with self._report_errors(f"cannot remove the pid file of {child.name}"):
                 remove_pid(pid_file)
 
-    async def _wait_until_ready(self, child: Child, ready: int) -> None:
+    async def _wait_until_ready(self, child: SupervisedNode, ready: int) -> None:
         """Wait until a child signals readiness, and record that. This also satisfies earlier requests to start it."""
         await wait_readable(ready)
         if has_signalled_ready(ready):
@@ -617,13 +619,13 @@ class Supervisor:
             if not child.stopping.is_set() and not child.paused:
                 child.start_requested = trio.Event()
 
-    def _has_crashed(self, child: Child) -> bool:
+    def _has_crashed(self, child: SupervisedNode) -> bool:
         """Return whether a child's last process exited abnormally, under this supervisor or the previous one."""
         if child.process is None:
             return self._follows_crash or os.path.lexists(self._pid_file(child.name))
         return child.process.returncode not in (RoleExit.DONE, RoleExit.AGAIN)
 
-    def _start_process(self, child: Child, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
+    def _start_process(self, child: SupervisedNode, *, forks: bool = False) -> tuple[subprocess.Popen[bytes], int]:
         """Start a child's process, and return it with the pipe on which it signals readiness. Raises OSError on
         failure."""
         command = child.command
@@ -635,7 +637,9 @@ class Supervisor:
         if self._early.socket is not None and child.node in self._config.api[:1]:
             kept.append(self._early.socket.fileno())
             variables[KEPT_PORTS_VARIABLE] = json.dumps({self._early.listen: kept[0]})
-        first_step = make_fork_runner(command, ready_writer, kept, **variables) if forks else self._end_with_parent
+        first_step = (
+            make_in_fork_node_runner(command, ready_writer, kept, **variables) if forks else self._end_with_parent
+        )
         # Start the child in the main thread, because the child is terminated when the thread that forked it exits. Give
         # it its own process group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
@@ -659,19 +663,19 @@ class Supervisor:
                 self._early.close()
         return process, ready
 
-    async def _stop_child(self, child: Child) -> None:
+    async def _stop_child(self, child: SupervisedNode) -> None:
         process = child.process
         if process is None or process.returncode is not None:
             return
         process.terminate()
-        with move_on_after_running(self._config.timings.shutdown_s):
+        with move_on_after_unfrozen_time(self._config.timings.shutdown_s):
             if await wait_for_exit(process) == RoleExit.INTERNAL:  # the process aborted its own shutdown
                 self._log_event(STOP_FORCED, node=child.name)
             return
         self._log_event(STOP_FORCED, node=child.name)
         self._report(f"{child.name} did not stop within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
-        with move_on_after_running(_KILLED_S):
+        with move_on_after_unfrozen_time(_KILLED_S):
             await wait_for_exit(process)
 
     def abandon_stuck_processes(self) -> None:
@@ -688,7 +692,7 @@ class Supervisor:
     def _pid_file(self, name: str) -> Path:
         return self._run / f"{name}.pid"
 
-    def _set_state_file(self, child: Child, suffix: str, *, exists: bool) -> None:
+    def _set_state_file(self, child: SupervisedNode, suffix: str, *, exists: bool) -> None:
         file = self._run / (child.name + suffix)
         with self._report_errors(file.name):
             file.touch() if exists else file.unlink(missing_ok=True)

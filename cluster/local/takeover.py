@@ -43,7 +43,7 @@ def cluster_folder(folder: Path) -> Path:
     return folder / INNER_NAME if is_outer else folder
 
 
-def outer_folder(folder: Path) -> Path:
+def enclosing_minio_folder(folder: Path) -> Path:
     """Return the folder that contains a `.trilith` cluster folder; any other folder is unchanged. Reads no drive."""
     return folder.parent if folder.name == INNER_NAME else folder
 
@@ -89,8 +89,8 @@ def refuse_minio_data(folders: Iterable[Path | str]) -> None:
     Raises Refused (FolderNotEmpty) for a drive of MinIO, and Refused (UnknownFormat) for a drive of RustFS.
     """
     for folder in map(Path, folders):
-        refuse_rustfs([] if has_cluster(folder) else [outer_folder(folder)])
-        if os.path.exists((outer := outer_folder(folder)) / MINIO_NAME) and not has_cluster(folder):
+        refuse_rustfs([] if has_cluster(folder) else [enclosing_minio_folder(folder)])
+        if os.path.exists((outer := enclosing_minio_folder(folder)) / MINIO_NAME) and not has_cluster(folder):
             advice = (
                 f"To take over that data, run `trilith server {outer}` with MinIO's other folders and its environment "
                 "variables"
@@ -133,7 +133,7 @@ def refuse_unfinished_takeover(config: Config) -> None:
     """
     if not config.is_taking_over or COPYING_VARIABLE in os.environ:
         return
-    outer = outer_folder(Path(config.home))
+    outer = enclosing_minio_folder(Path(config.home))
     state = f"to continue it, run `trilith server {outer}` with MinIO's other folders and its environment variables"
     if os.path.exists(outer / JOURNAL_FILE):
         state += f". Keep {INNER_NAME}, which has the only copy of the moved objects"
@@ -143,7 +143,7 @@ def refuse_unfinished_takeover(config: Config) -> None:
     raise Unavailable("TakingOver", f"the takeover of MinIO's data is not finished: {state}")
 
 
-def refuse_interrupted_takeover_data(folder: Path) -> None:
+def refuse_partial_minio_import(folder: Path) -> None:
     """Check that a cluster that has lost its configuration was not in the middle of a takeover.
 
     Raises Refused (TakingOver) otherwise.
@@ -151,7 +151,7 @@ def refuse_interrupted_takeover_data(folder: Path) -> None:
     if not os.path.exists(folder / RECORD_NAME):
         return
     advice = f"Move {INNER_NAME} out of each of MinIO's folders; `trilith server` then copies all data again"
-    if os.path.exists(outer_folder(folder) / JOURNAL_FILE):
+    if os.path.exists(enclosing_minio_folder(folder) / JOURNAL_FILE):
         advice = (
             "Keep it, because the takeover has already removed that part from MinIO. Remove only "
             f"{folder / RECORD_NAME}, run this command again, and add the rest with `trilith import minio FOLDER...` "
@@ -160,7 +160,7 @@ def refuse_interrupted_takeover_data(folder: Path) -> None:
     raise Refused("TakingOver", f"{folder} has only a part of MinIO's data. {advice}")
 
 
-def refuse_unchecked_takeover(config: Config) -> None:
+def refuse_start_if_minio_data_unverified(config: Config) -> None:
     """Check that a cluster may start without comparing its data with MinIO's files.
 
     Raises Unavailable (TakingOver) if the takeover is unfinished, and Refused (MinioChanged) if MinIO may have run

@@ -18,7 +18,7 @@ from typing import Any
 import tomlkit
 from tomlkit.items import Array, Null
 
-from cluster.config import dump_section, sections_of, toml_value
+from cluster.config import dump_section, toml_tables_of, toml_value
 
 
 def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
@@ -26,9 +26,9 @@ def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
     (top, gap), *parts = _split_sections(text)
     document = tomlkit.parse(top)
     pending = {
-        name: sections_of(value)
+        name: toml_tables_of(value)
         for name, value in wanted.items()
-        if name not in document and (sections_of(value) or value == [])
+        if name not in document and (toml_tables_of(value) or value == [])
     }
     _update_table(document, {name: value for name, value in wanted.items() if name not in pending})
     written = {_section_key(section): section for section, _ in parts}
@@ -38,13 +38,13 @@ def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
         if (section := written.get((name, _element_id(values)))) is None:
             return dump_section(name, values, is_repeated=isinstance(wanted[name], list))
         parsed = tomlkit.parse(section)
-        _update_table(sections_of(parsed[name])[0], values)
+        _update_table(toml_tables_of(parsed[name])[0], values)
         return parsed.as_string()
 
     text = document.as_string() + gap
     for section, gap in parts:
         name, identity = _section_key(section)
-        if pending.get(name) and identity in map(_element_id, sections_of(wanted[name])):
+        if pending.get(name) and identity in map(_element_id, toml_tables_of(wanted[name])):
             text += render_next_section(name) + gap  # may be a different section of that name, if the order has changed
         elif gap:
             text = f"{text.rstrip()}\n{gap}"
@@ -98,7 +98,7 @@ def _element_id(value: Any) -> object:
 
 def _section_key(section: str) -> tuple[str, object]:
     [(name, value)] = tomllib.loads(section).items()
-    return name, _element_id(sections_of(value)[0])
+    return name, _element_id(toml_tables_of(value)[0])
 
 
 def _split_sections(text: str) -> Iterator[tuple[str, str]]:

@@ -15,7 +15,7 @@ _FILE = "waiting.lock"
 
 
 @contextmanager
-def marked_as_waiting(folder: Path) -> Iterator[Callable[[str], None]]:
+def mark_folder_as_waiting_for_hosts(folder: Path) -> Iterator[Callable[[str], None]]:
     """Mark the folder as waiting, and yield a function that stores the reason. Raises OSError if marking fails."""
 
     def store_reason(reason: str) -> None:
@@ -42,7 +42,7 @@ def describe_autojoin_wait(folder: Path) -> str:
     return ""
 
 
-def refuse_waiting_host(folder: Path) -> None:
+def refuse_if_autojoin_waiting(folder: Path) -> None:
     """Check that no `trilith autojoin` is waiting in this folder. Raises Refused (AlreadyRunning) otherwise."""
     if text := describe_autojoin_wait(folder):
         raise Refused("AlreadyRunning", f"{text}. To cancel the wait, stop its container or service")

@@ -74,7 +74,7 @@ class PeerCheck:
         self._witnesses: set[str] = set()
         self._quorum = 0
 
-    def current(self) -> Registry:
+    def current_registry(self) -> Registry:
         """Return the newest registry that this host has. Each call does a `stat` of the file."""
         if (version := file_version(self._file)) != self._version:
             self._version = version
@@ -85,24 +85,24 @@ class PeerCheck:
                 self._is_stored = True
         return self._registry
 
-    async def adopt(self, registry: Registry, *, forged: Registry | None = None) -> None:
+    async def adopt_registry(self, registry: Registry, *, forged: Registry | None = None) -> None:
         """Switch to a key registry and store it for the other processes, if it is newer than the current registry.
 
         An older registry is accepted only if the current one equals `forged`, a registry that the leader's log never
         contained.
         """
-        if registry.revision > self.current().revision or self._registry == forged:
+        if registry.revision > self.current_registry().revision or self._registry == forged:
             self._apply_registry(registry)
             self._is_stored = False
             try:
                 await trio.to_thread.run_sync(self._write_file, registry, forged)
-                self._is_stored |= self._registry is registry  # `current` may have read the file meanwhile
+                self._is_stored |= self._registry is registry  # `current_registry` may have read the file meanwhile
             except OSError as error:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
     def admit(self, link: PeerConnection, key: NodeKey) -> None:
         """Admit a connection until its peer's key is revoked. Raises Refused (LockedOut) if the key is not trusted."""
-        self.current()
+        self.current_registry()
         if not self._is_trusted(link, key):
             why = "was revoked" if self._registry.is_revoked(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
@@ -116,7 +116,7 @@ class PeerCheck:
 
         Returns whether this process may have missed the removal of a host.
         """
-        active = self.current().active
+        active = self.current_registry().active
         self._own_hosts = {one.host for one in active if one.key == read_node_key(self._folder, one.key.name)}
         # The quorum size is capped at 2, because the cluster may have shrunk since this host was last up.
         self._quorum = min(2, members // 2 + 1)
@@ -141,19 +141,19 @@ class PeerCheck:
                 "cluster",
             )
 
-    async def wait_changed(self, revision: int) -> None:
+    async def wait_for_registry_change(self, revision: int) -> None:
         """Wait until the registry's revision differs from `revision`. Only one of the waiting tasks polls the file."""
         lock = self._watching.get(trio.Lock())
         self._watching.set(lock)
-        if self.current().revision == revision:
+        if self.current_registry().revision == revision:
             async with lock:
-                while self.current().revision == revision:
+                while self.current_registry().revision == revision:
                     await sleep_while_idle(CHECK_S)
 
     async def watch(self) -> NoReturn:
         """Poll the registry file for changes until cancelled."""
         while True:
-            self.current()
+            self.current_registry()
             await sleep_while_idle(CHECK_S)
 
     def _apply_registry(self, registry: Registry) -> None:

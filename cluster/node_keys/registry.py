@@ -174,7 +174,9 @@ def with_keys_added(registry: Registry, host: str, keys: Iterable[NodeKey], spon
     return replace(registry, entries=tuple(entries))
 
 
-def with_keys_in_use(registry: Registry, host: str, keys: Collection[NodeKey], sponsor: RegistrySigner) -> Registry:
+def with_host_keys_replaced(
+    registry: Registry, host: str, keys: Collection[NodeKey], sponsor: RegistrySigner
+) -> Registry:
     """Return the registry with the keys that a host uses added, and with its earlier keys of the same nodes revoked.
 
     Keys that were created for an unknown host are assigned to this host. So is a key that this host created for a

@@ -137,10 +137,10 @@ class Channel:
     async def _propagate_registry(self, check: PeerCheck) -> None:
         """Send each new revision of the host's key registry to the peer, through the handshake of an extra
         connection."""
-        passed = check.current().revision
+        passed = check.current_registry().revision
         while True:
-            await check.wait_changed(passed)
-            revision = check.current().revision
+            await check.wait_for_registry_change(passed)
+            revision = check.current_registry().revision
             if not isinstance(self.dial, TcpAddress):
                 passed = revision
             elif self.connected:
@@ -241,7 +241,7 @@ class Channel:
         """Whether any frames are still waiting to be sent."""
         return self._session is not None and not self._session.queue.is_empty
 
-    def post_unless_sending(self, method: int, body: bytes) -> None:
+    def post_if_send_queue_empty(self, method: int, body: bytes) -> None:
         """Send a short one-way message, unless other frames are waiting.
 
         Another thread may call this while it keeps the event loop blocked.
@@ -277,7 +277,7 @@ class _Session:
         self.limits = limits
         self.trace_contexts = connection.trace_contexts
         self.queue = SendQueue(connection, limits.rpc_send_queue_bytes_max, timings.transfer_idle_s)
-        connection.limit_record_time(timings.transfer_idle_s)
+        connection.set_tls_record_timeout(timings.transfer_idle_s)
         self.calls: dict[int, Call] = {}
         self.heard_at = trio.current_time()
         self.is_closed = False
@@ -378,7 +378,7 @@ class Call:
         if session.trace_contexts:
             frame = with_trace_context(frame, trace)
         if file is not None:
-            if not session.queue.maybe_send_file(frame, file):
+            if not session.queue.try_send_with_descriptor(frame, file):
                 raise Unavailable(FILE_NOT_TAKEN, f"the socket to {session.peer} is full")
             self._ticket = 0  # this ticket matches no frame in the send queue, so the request counts as sent
         else:

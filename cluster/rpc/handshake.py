@@ -62,7 +62,7 @@ _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Hello)
 
 
-def hello_refusal(hello: Hello, service: str, me: NodeIdentity, certified: str | None) -> Refused | None:
+def reason_to_reject_hello(hello: Hello, service: str, me: NodeIdentity, certified: str | None) -> Refused | None:
     """Return the error with which a server rejects this client, or None. `certified` is the name in its certificate."""
     if not hello.protocol_min <= PROTOCOL_VERSION <= hello.protocol_max:
         return Refused(
@@ -127,7 +127,7 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
         if frame.kind == Kind.ERROR:
             raise decode_error(frame.body)
         theirs = _decode_hello(frame)
-        check.admit_unless_behind(theirs)
+        check.admit_unless_peer_registry_newer(theirs)
         await check.exchange_registry(theirs)
     except (trio.BrokenResourceError, FrameError) as error:
         raise Unavailable("NotConnected", f"{peer} did not complete the handshake: {error}") from error
@@ -154,13 +154,13 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     except FrameError as error:
         await send_refusal(connection, Refused("BadHello", f"{me.name} speaks protocol {PROTOCOL_VERSION}: {error}"))
         raise
-    refused = hello_refusal(hello, service, me, connection.peer_name)
+    refused = reason_to_reject_hello(hello, service, me, connection.peer_name)
     if refused is not None:
         await send_refusal(connection, refused)
         return None
     check = _KeyCheck(connection, me, serves=True)
     try:
-        check.admit_unless_behind(hello)
+        check.admit_unless_peer_registry_newer(hello)
     except (Refused, Unavailable) as error:
         await send_refusal(connection, error)
         raise
@@ -188,10 +188,10 @@ class _KeyCheck:
         self._connection = connection
         self._serves = serves
         self._check = None if connection.certificate is None else peer_check_of(me)
-        self._known = None if self._check is None else self._check.current()
+        self._known = None if self._check is None else self._check.current_registry()
         self.revision = None if self._known is None else self._known.revision
 
-    def admit_unless_behind(self, theirs: Hello) -> None:
+    def admit_unless_peer_registry_newer(self, theirs: Hello) -> None:
         """Check the peer's key, unless the peer is about to send a newer registry.
 
         Raises Refused (LockedOut) if the key is not trusted.
@@ -215,11 +215,11 @@ class _KeyCheck:
         )
         try:
             offered = decode_registry(b"" if frame is None else frame.body)
-            is_taken = may_replace_registry(self._check.current(), offered, key)
+            is_taken = may_replace_registry(self._check.current_registry(), offered, key)
         except UNDECODABLE as error:
             raise FrameError(f"the key registry that {key.name} sent cannot be read: {error}") from error
         if is_taken:
-            await self._check.adopt(offered)
+            await self._check.adopt_registry(offered)
         self._admit(self._check, key)
 
     def _admit(self, check: PeerCheck, key: NodeKey) -> None:

@@ -51,7 +51,7 @@ class SendQueue:
             self.broken = error
         self._keep_unsent_part(frame, sent)
 
-    def maybe_send_file(self, frame: bytes, fd: int) -> bool:
+    def try_send_with_descriptor(self, frame: bytes, fd: int) -> bool:
         """Send a frame together with an open file descriptor, after all queued frames. Never raises.
 
         Returns False, and sends neither, if the kernel cannot accept any part of the frame immediately.

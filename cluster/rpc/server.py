@@ -22,7 +22,7 @@ import msgspec
 import trio
 
 from cluster.config import Address
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -236,7 +236,8 @@ class _Server:
     free_slots: trio.Semaphore
 
     async def serve_socket(self, sock: socket.socket) -> None:
-        """Serve one connection from handshake to close. Raises only the fatal errors that `contain_error` re-raises."""
+        """Serve one connection from handshake to close. Raises only the fatal errors that
+        `log_or_reraise_connection_error` re-raises."""
         connection: Connection | None = None
         try:
             with trio.move_on_after(handshake_timeout_s(self.timings)) as scope:
@@ -251,8 +252,9 @@ class _Server:
                 await self._serve_transfers(connection, peer)
         except (trio.BrokenResourceError, FrameError, Refused, Unavailable) as error:
             _log.info("connection_ended", address=str(self.listener.address), reason=str(error))
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises cancellations and fatal errors
-            contain_error(error, address=str(self.listener.address))
+        # `log_or_reraise_connection_error` re-raises cancellations and fatal errors.
+        except BaseException as error:  # noqa: BLE001
+            log_or_reraise_connection_error(error, address=str(self.listener.address))
         finally:
             if connection is not None:
                 connection.close()
@@ -285,7 +287,7 @@ class _Server:
                 except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
                     failure = _error_for_caller(self.service, request, error)
                 except BaseExceptionGroup as errors:
-                    _contain_cancelled(self.service, request, errors)
+                    _log_errors_and_reraise_cancellation(self.service, request, errors)
         if scope.cancelled_caught:
             failure = OutcomeUnknown("DeadlineExceeded", "the transfer's deadline has passed")
         elif failure is None and not stream.responded:
@@ -310,10 +312,10 @@ class _Session:
         self._peer = peer
         self._context = b""
         self._queue = SendQueue(connection, server.limits.rpc_send_queue_bytes_max, server.timings.transfer_idle_s)
-        connection.limit_record_time(server.timings.transfer_idle_s)
+        connection.set_tls_record_timeout(server.timings.transfer_idle_s)
         self._responses = server.service.responses
         if server.service.with_file:
-            connection.accept_files()
+            connection.accept_file_descriptors()
 
     async def run(self) -> None:
         """Serve the connection until it closes. Raises BrokenResourceError if it breaks, FrameError for a bad frame."""
@@ -392,7 +394,7 @@ class _Session:
             refused = self._admission_error(frame)
             if refused is not None:
                 self.respond(Kind.ERROR, request_id, encode_error(refused))
-            elif (inline := self._service.inline.get(method)) is None or not self._call_inline(
+            elif (inline := self._service.inline.get(method)) is None or not self._call_inline_handler(
                 inline, request, request_id
             ):
                 scope = trio.CancelScope(deadline=request.deadline)
@@ -429,7 +431,9 @@ class _Session:
             return _no_such_method_error(self._service, frame.method)
         return None
 
-    def _call_inline(self, handler: Callable[[Request, Reply], None], request: Request, request_id: int) -> bool:
+    def _call_inline_handler(
+        self, handler: Callable[[Request, Reply], None], request: Request, request_id: int
+    ) -> bool:
         """Run an inline handler. Return False if it raised WouldBlock, which defers the request to a task."""
         reply = Reply(self, request_id)
         self.replies[request_id] = reply
@@ -452,7 +456,7 @@ class _Session:
             except Exception as error:  # noqa: BLE001 - a handler's failure must not escape its request
                 body = encode_error(_error_for_caller(self._service, request, error))
             except BaseExceptionGroup as errors:
-                _contain_cancelled(self._service, request, errors)
+                _log_errors_and_reraise_cancellation(self._service, request, errors)
             await self._queue.wait_for_space(HEADER_BYTES + len(body))
         del self._tasks[request_id]
         if scope.cancelled_caught:
@@ -483,9 +487,13 @@ def _unsendable_response_error(size: int, limits: Limits) -> OutcomeUnknown:
     )
 
 
-def _contain_cancelled(service: Service, request: Request, errors: BaseExceptionGroup[BaseException]) -> None:
+def _log_errors_and_reraise_cancellation(
+    service: Service, request: Request, errors: BaseExceptionGroup[BaseException]
+) -> None:
     """Log the errors of a handler that failed while being cancelled, and re-raise the cancellation."""
-    contain_error(errors, "handler_failed", (TrilithError,), service=service.name, method=request.method)
+    log_or_reraise_connection_error(
+        errors, "handler_failed", (TrilithError,), service=service.name, method=request.method
+    )
 
 
 def _error_for_caller(service: Service, request: Request, error: Exception) -> TrilithError:

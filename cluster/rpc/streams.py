@@ -92,7 +92,7 @@ class Connection:
     """The recommended read size for a reader that holds on to the bytes while it waits."""
 
     files: deque[int | None] | None = None
-    """The file descriptors that arrived with the received bytes, in order. Set by `accept_files`.
+    """The file descriptors that arrived with the received bytes, in order. Set by `accept_file_descriptors`.
 
     None stands for a descriptor that was lost because this process has too many open files. Whoever removes a
     descriptor from the queue must close it.
@@ -303,7 +303,7 @@ class Connection:
         """Whether file descriptors can be passed over this connection, which requires a Unix socket (SCM_RIGHTS)."""
         return self.socket.family == socket.AF_UNIX
 
-    def accept_files(self) -> None:
+    def accept_file_descriptors(self) -> None:
         """Start collecting the descriptors that the peer passes in `files`. Otherwise the kernel closes them."""
         if self.passes_files:
             self.files = deque()
@@ -369,7 +369,7 @@ class Connection:
             self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _LINGER_RESET)
             self.close()
 
-    def limit_record_time(self, within_s: float) -> None:
+    def set_tls_record_timeout(self, within_s: float) -> None:
         """From now on, break the connection if the rest of a TLS record does not arrive within this time.
 
         TCP loses no bytes, but a middlebox between two hosts may. This end would then wait for the rest of the record
@@ -487,7 +487,7 @@ class TlsConnection(Connection):
         self._tracks_records = False  # a transfer has its own timeout
 
     @override
-    def limit_record_time(self, within_s: float) -> None:
+    def set_tls_record_timeout(self, within_s: float) -> None:
         self._record_s_max = within_s
 
     @override

@@ -116,7 +116,7 @@ class TransferStream:
         view = view.cast("B") if view.format != "B" else view
         while view:
             if self._raw_left == 0:
-                header = await self._next_header(self._idle_s)
+                header = await self._receive_next_header(self._idle_s)
                 if header.kind != Kind.DATA:
                     await self._raise_peer_error(header)
                     raise self._connection_error(
@@ -181,7 +181,7 @@ class TransferStream:
 
         With `waits_until_deadline`, the idle timeout does not apply, so the peer may work silently until the deadline.
         """
-        header = await self._next_header(inf if waits_until_deadline else self._idle_s)
+        header = await self._receive_next_header(inf if waits_until_deadline else self._idle_s)
         if header.kind != Kind.RESPONSE:
             await self._raise_peer_error(header)
             raise self._connection_error(
@@ -199,7 +199,7 @@ class TransferStream:
         self._reset_exchange(inf)
         self.context = b""
         while True:
-            header = await self._first_header()
+            header = await self._receive_first_header()
             if header is None:
                 return None
             if header.kind == Kind.DATA:
@@ -233,7 +233,7 @@ class TransferStream:
         self.responded = True
         raise self.failure
 
-    async def _first_header(self) -> Header | None:
+    async def _receive_first_header(self) -> Header | None:
         """Wait for the first header of the next exchange. Returns None if the client has disconnected."""
         head = memoryview(bytearray(HEADER_BYTES))
         try:
@@ -245,7 +245,7 @@ class TransferStream:
         await self._receive(head[size:])
         return self._decode_header(head)
 
-    async def _next_header(self, idle_s: float) -> Header:
+    async def _receive_next_header(self, idle_s: float) -> Header:
         """Receive the next header of this exchange. Unread pieces of an earlier exchange are discarded."""
         while True:
             head = memoryview(bytearray(HEADER_BYTES))

@@ -160,7 +160,7 @@ def find_mirror_log_offset(descriptor: int) -> int:
     return 0
 
 
-def encode_setup(packed: bytes) -> bytes:
+def encode_host_settings_section(packed: bytes) -> bytes:
     """Encode the section of a backup file that follows the database and holds the host's packed settings."""
     data = packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
     return bytes(-len(data) % FOOTER_BYTES) + data

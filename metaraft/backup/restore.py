@@ -114,11 +114,11 @@ def reset_rows_for_restore(rows: Rows) -> None:
     start, state = kind_prefix(Kind.SPACE), rows.get(STATE_KEY)
     for key, value in list(rows.scan(start, prefix_range_end(start))):
         space = _decode_space(value)
-        _carry_replication_over(rows, int.from_bytes(key[1:]), space.revision)
+        _prepare_replication_after_restore(rows, int.from_bytes(key[1:]), space.revision)
         space.revision += RESTORE_REVISION_JUMP
         rows.put(key, encode_row(space))
         mark_subscription_gaps(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
-        _clear_backup_runs(rows, int.from_bytes(key[1:]))
+        _clear_running_and_failed_backups(rows, int.from_bytes(key[1:]))
     rows.put(PAUSE_KEY, b"")
     delete_host_trust_rows(rows)
     for disk in list(all_disks(rows)):
@@ -139,7 +139,7 @@ def _reset_rows_without_disks(rows: Rows) -> None:
     rows.put(space_key(DEFAULT_SPACE, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(0)))
 
 
-def _clear_backup_runs(rows: Rows, space: int) -> None:
+def _clear_running_and_failed_backups(rows: Rows, space: int) -> None:
     for record in all_backups(rows, space):
         put_backup(rows, space, replace(record, running=None, failed=None, failures=0))
 
@@ -152,7 +152,7 @@ def mark_subscription_gaps(rows: Rows, space: int, backup_ms: int) -> None:
             put_subscription(rows, space, replace(one, gap=replace(earlier, reason="restored", to_ms=backup_ms)))
 
 
-def _carry_replication_over(rows: Rows, space: int, revision: int) -> None:
+def _prepare_replication_after_restore(rows: Rows, space: int, revision: int) -> None:
     """Prepare bucket replication for a restored cluster: record the old cluster's id as an ancestor, and start a
     verification of each bucket's replication targets.
 

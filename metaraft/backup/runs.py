@@ -35,7 +35,7 @@ BUSY_DESTINATION_TIMEOUT_S = 600.0
 
 
 @dataclass
-class RecordedRun:
+class RecordedBackupRun:
     """A running backup, as recorded in the cluster.
 
     `revision` is the revision at which it started, or 0 if it is not recorded. The backup code keeps `progress` up to
@@ -48,7 +48,7 @@ class RecordedRun:
     progress: BackupProgress = field(default_factory=BackupProgress)
     steps: Callable[[], int] = int
 
-    async def confirm_chunk_hold(self) -> None:
+    async def confirm_chunks_protected_from_gc(self) -> None:
         """Report the backup's progress, and so confirm that its chunks have been protected from garbage collection
         until now.
 
@@ -109,7 +109,7 @@ async def record_backup_damage(meta: MetaCalls, destination: str, message: str) 
 async def run_recorded_backup[T](
     meta: MetaCalls,
     destination: str,
-    work: Callable[[RecordedRun], Awaitable[T]],
+    work: Callable[[RecordedBackupRun], Awaitable[T]],
     *,
     full: bool,
     scheduled: bool = False,
@@ -125,19 +125,20 @@ async def run_recorded_backup[T](
     if not (await meta.read_or_default(ListBackups(), BackupsFound())).is_recorded:
         if full:
             raise Refused("UnknownLevel", "a full backup needs feature level 4; see `trilith level`")
-        return await work(RecordedRun(meta, destination, 0))
+        return await work(RecordedBackupRun(meta, destination, 0))
     try:
         started = await meta.commit(StartBackup(destination, host or socket.gethostname(), full, scheduled))
     except Unavailable as error:
         if scheduled or error.code not in ("DriveReadOnly", "NoSpace"):
             raise
-        return await work(RecordedRun(meta, destination, 0))
-    run = RecordedRun(meta, destination, started.revision)
+        return await work(RecordedBackupRun(meta, destination, 0))
+    run = RecordedBackupRun(meta, destination, started.revision)
     code, message = "Interrupted", "the backup was interrupted"
     try:
         try:
             result = await run_with_background_task(
-                partial(_report_until_stalled, run, NO_PROGRESS_TIMEOUT_S if full else math.inf), partial(work, run)
+                partial(_report_progress_until_stalled, run, NO_PROGRESS_TIMEOUT_S if full else math.inf),
+                partial(work, run),
             )
         except ExceptionGroup as errors:  # only the task that renews the record raises in a group
             raise next(leaf_exceptions(errors)) from None
@@ -156,11 +157,11 @@ async def run_recorded_backup[T](
     return result
 
 
-async def _report_until_stalled(run: RecordedRun, stalled_s: float) -> None:
+async def _report_progress_until_stalled(run: RecordedBackupRun, stalled_s: float) -> None:
     last, advanced = (run.steps(), run.progress), trio.current_time()
     while trio.current_time() - advanced < stalled_s:
         await trio.sleep(PROGRESS_REPORT_INTERVAL_S)
-        await run.confirm_chunk_hold()
+        await run.confirm_chunks_protected_from_gc()
         if last != (last := (run.steps(), run.progress)):
             advanced = trio.current_time()
     raise Unavailable("BackupStalled", "the backup has stopped making progress; its destination may not be responding")

@@ -24,12 +24,12 @@ from cluster.disk import DISK_FULL_ERRNOS, is_same_file, lock_file, sync_directo
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
-from cluster.local.setup import pack_setup
+from cluster.local.setup import encode_host_config_backup
 from cluster.rpc.server import TransferPool, TransferStream
 from metaraft.backup.backup_file import (
     FOOTER_BYTES,
     Manifest,
-    encode_setup,
+    encode_host_settings_section,
     finalize_backup_file,
     read_manifest,
     verify_database_hash,
@@ -168,7 +168,7 @@ class _BackupDownload:
         """Try the members in turn, retrying those that lag, and return the manifest. If all fail, raise the last
         error."""
         last: TrilithError = Unavailable("NoQuorum", "no member responded")
-        setup = encode_setup(await trio.to_thread.run_sync(pack_setup, self.config))
+        setup = encode_host_settings_section(await trio.to_thread.run_sync(encode_host_config_backup, self.config))
         begun = trio.current_time()
         at_least = await self.client.read_index(deadline=begun + self.config.timings.metadata_deadline_s)
         deadline = begun + CATCH_UP_TIMEOUT_S

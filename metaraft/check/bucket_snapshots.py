@@ -74,7 +74,7 @@ def _find_bucket_errors(rows: Reader, bucket: Bucket) -> Iterator[str]:
         indexed += is_indexed
         faults["preserved records that are missing from the cleanup index"] += not is_indexed
         faults["preserved records that no snapshot needs and that will never be freed"] += not (
-            _awaits_trimming(timeline, ended) or is_needed_by_snapshot(rows, revisions, row_key, ended)
+            _is_pending_cleanup(timeline, ended) or is_needed_by_snapshot(rows, revisions, row_key, ended)
         )
         faults["versions that are recorded as both deleted and live"] += (
             rows.get(kind_prefix(Kind.VERSION) + row_key[1:]) is not None
@@ -100,7 +100,7 @@ def _has_matching_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]
     return count == len(snapshots) and all(find_snapshot_by_label(rows, bucket, one.label) == one for one in snapshots)
 
 
-def _awaits_trimming(timeline: Timeline, ended: int) -> bool:
+def _is_pending_cleanup(timeline: Timeline, ended: int) -> bool:
     """Return whether the cleanup of preserved rows has yet to examine the rows that were preserved at the revision
     `ended`."""
     after, through = timeline.sweep or (0, 0)

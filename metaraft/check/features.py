@@ -148,7 +148,7 @@ def find_backlog_errors(rows: Reader, space: int) -> Iterator[str]:
             yield f"{name} has {stray} entries that refer to a missing version or are missing from its date index"
 
 
-def find_overlapping_shares(rows: Reader) -> Iterator[str]:
+def find_overlapping_steward_assignments(rows: Reader) -> Iterator[str]:
     """Yield a message for each pair of stewards that could work on the same key, because their shares of the work
     overlap."""
     for one, other in combinations(read_steward_shares(rows).held, 2):

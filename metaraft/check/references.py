@@ -21,7 +21,7 @@ from metaraft.check.features import (
     find_backlog_errors,
     find_backup_errors,
     find_inventory_errors,
-    find_overlapping_shares,
+    find_overlapping_steward_assignments,
     find_rewrite_errors,
     find_storage_class_errors,
     find_version_id_errors,
@@ -92,7 +92,7 @@ def find_wrong_counters(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounte
     found.backups += find_backup_errors(rows, space)
     found.inventory += find_inventory_errors(rows, space)
     found.version_ids += find_version_id_errors(rows, space)
-    found.slices += find_overlapping_shares(rows)
+    found.slices += find_overlapping_steward_assignments(rows)
     found.past += find_snapshot_errors(rows, space)
     for groups in batched(wrong, max(1, _CHUNKS_PER_PASS_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _recount_chunks_in_groups(rows, space, frozenset(groups)):

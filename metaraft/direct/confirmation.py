@@ -54,7 +54,7 @@ class LocalMember(NamedTuple):
 
 
 @dataclass(slots=True)
-class ConfirmationRound:
+class LeaderCheckRound:
     """One check that the leader is still current, shared by all direct reads that were waiting when it began.
 
     `notices` has the Raft state that each member has published, and is empty if the check has failed. If there are
@@ -93,13 +93,13 @@ class LeaderConfirmation:
         self._local = local
         self._timeout_s = timeout_s
         self._clock = clock
-        self._running: ConfirmationRound | None = None
-        self._next = ConfirmationRound()
+        self._running: LeaderCheckRound | None = None
+        self._next = LeaderCheckRound()
         self._asked: list[Channel] = []
         self._awaited = 0
         self._paused_until = -inf
 
-    def join_round(self, leader: Channel, query: bytes | None = None) -> tuple[ConfirmationRound, int]:
+    def join_round(self, leader: Channel, query: bytes | None = None) -> tuple[LeaderCheckRound, int]:
         """Join a leader check (a round) that begins after this call, and return the round and the position of the
         encoded `query` in it.
 
@@ -115,7 +115,7 @@ class LeaderConfirmation:
 
     def _begin_round(self, leader: Channel) -> None:
         current = self._running = self._next
-        self._next, now = ConfirmationRound(), trio.current_time()
+        self._next, now = LeaderCheckRound(), trio.current_time()
         current.not_before = self._clock() - self._timeout_s
         members, notices = self._local()
         applied = max([notice.applied for notice in notices if notice], default=NOT_OFFERED)
@@ -148,7 +148,7 @@ class LeaderConfirmation:
             self._evaluate_round(current)
 
     def _handle_response(
-        self, current: ConfirmationRound, channel: Channel, method: Method, response: Outcome[bytes]
+        self, current: LeaderCheckRound, channel: Channel, method: Method, response: Outcome[bytes]
     ) -> None:
         if self._running is not current:  # this leader check has already ended, because another of its calls failed
             return
@@ -166,7 +166,7 @@ class LeaderConfirmation:
         if not self._awaited:
             self._evaluate_round(current)
 
-    def _evaluate_round(self, current: ConfirmationRound) -> None:
+    def _evaluate_round(self, current: LeaderCheckRound) -> None:
         if find_confirmed_leader(current.notices, current.not_before) is not None:
             self._finish_round(current)
             return
@@ -174,12 +174,12 @@ class LeaderConfirmation:
             self._deprioritize_channel(followers[0])
         self._fail_round(current)
 
-    def _fail_round(self, current: ConfirmationRound) -> None:
+    def _fail_round(self, current: LeaderCheckRound) -> None:
         current.members, current.notices = (), []
         self._paused_until = trio.current_time() + PAUSE_AFTER_FAILURE_S
         self._finish_round(current)
 
-    def _finish_round(self, current: ConfirmationRound) -> None:
+    def _finish_round(self, current: LeaderCheckRound) -> None:
         current.ended.set()
         self._running = None
         if self._next.leader is not None:

@@ -222,7 +222,7 @@ def has_applied(notice: Notice | None, index: int) -> bool:
     return notice is not None and notice.applied >= index
 
 
-def find_leader_current_for_key(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
+def find_leader_with_all_writes_to_key(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
     """Return the leader's position in `notices` (the members' published Raft states) if a majority confirms it and its
     database has all committed writes to `key`, or else None."""
     position = find_confirmed_leader(notices, not_before)
@@ -234,7 +234,7 @@ def find_leader_current_for_key(notices: Sequence[Notice | None], key: str, not_
 def is_leader_answer_current(notices: Sequence[Notice | None], key: str, not_before: float) -> bool:
     """Return whether the first of the published Raft states (`notices`) is from a leader that a majority confirms, and
     whether that leader's answer reflects all committed writes to `key`."""
-    return find_leader_current_for_key(notices, key, not_before) == 0
+    return find_leader_with_all_writes_to_key(notices, key, not_before) == 0
 
 
 def find_readable_local_member(notices: Sequence[Notice | None], local: int, key: str, not_before: float) -> int | None:
@@ -243,7 +243,7 @@ def find_readable_local_member(notices: Sequence[Notice | None], local: int, key
 
     The first `local` notices are from this host. The others were requested afterwards.
     """
-    position = find_leader_current_for_key(notices, key, not_before)
+    position = find_leader_with_all_writes_to_key(notices, key, not_before)
     if position is None or (leader := notices[position]) is None or leader.applied == NOT_OFFERED:
         return None
     if position < local:

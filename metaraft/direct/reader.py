@@ -34,7 +34,7 @@ from cluster.log import get_logger
 from cluster.machine import memory_bytes
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
-from metaraft.direct.confirmation import ConfirmationRound, LeaderConfirmation, LocalMember
+from metaraft.direct.confirmation import LeaderCheckRound, LeaderConfirmation, LocalMember
 from metaraft.direct.notices import (
     NOT_OFFERED,
     NOTICE_BYTES,
@@ -109,10 +109,10 @@ class DirectReader:
         self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []
         self._needs_notices = False  # True if the last read needed the Raft state of members on other hosts
-        self._prepared: ConfirmationRound | None = None
+        self._prepared: LeaderCheckRound | None = None
         self._shared: tuple[object, bytes | None, int, Subjects] = None, None, 0, ()
         self._connections = select.poll()
-        self._confirmation = LeaderConfirmation(self._local_notices, self._age_s_max, clock)
+        self._confirmation = LeaderConfirmation(self._local_raft_states, self._age_s_max, clock)
 
     def prepare(self, leader: Channel) -> bool:
         """Start checking that the leader is still current ahead of a read, if that needs calls to other hosts. Return
@@ -128,7 +128,7 @@ class DirectReader:
         kind = type(query)
         if not (kind is GetObject or kind in LISTINGS or kind in LOOKUPS):
             return None
-        members, notices = self._local_notices()
+        members, notices = self._local_raft_states()
         majority = quorum_size_if_readable(*notices)
         self._needs_notices = majority > len(members)
         if type(query) is GetObject and not majority:
@@ -155,7 +155,7 @@ class DirectReader:
         if not (offered := self._best_local_member(index)):
             return await self._query_follower(leader, index, query, space, known) if kind in LISTINGS else None
         if kind in LISTINGS and not has_applied(offered[1], index):
-            await self._send_read_after(offered[0].channel, index, b"")
+            await self._request_read_at_index(offered[0].channel, index, b"")
             offered = self._best_local_member(index)
         if offered is None or not has_applied(offered[1], index):
             return None
@@ -166,7 +166,7 @@ class DirectReader:
 
         The leader is preferred, so that only one copy of the database fills the page cache.
         """
-        local = zip(*self._local_notices(), strict=True)
+        local = zip(*self._local_raft_states(), strict=True)
         offered = [(member, notice) for member, notice in local if notice and notice.applied != NOT_OFFERED]
         return max(offered, key=lambda one: (one[1].applied >= index, one[1].readable, one[1].applied), default=None)
 
@@ -250,7 +250,7 @@ class DirectReader:
         if not followers:
             return None
         follower = min(followers, key=lambda channel: self._skipped_until.get(channel.peer, -inf))
-        response = await self._send_read_after(
+        response = await self._request_read_at_index(
             follower, index, encode(QueryRequest(space, cast(AnyQuery, query), known))
         )
         if not response:
@@ -258,7 +258,7 @@ class DirectReader:
         encoded, revision, changed = _decode_found(response)
         return decode_answer(encoded), revision, changed
 
-    async def _send_read_after(self, channel: Channel, index: int, request: bytes) -> bytes:
+    async def _request_read_at_index(self, channel: Channel, index: int, request: bytes) -> bytes:
         """Send a READ_AFTER request to a member and return the response, or empty bytes if it fails or the member is
         skipped."""
         if (now := trio.current_time()) < self._skipped_until.get(channel.peer, -inf):
@@ -270,7 +270,7 @@ class DirectReader:
             self._skipped_until[channel.peer] = trio.current_time() + SLOW_PATH_BACKOFF_S
             return b""
 
-    def _local_notices(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
+    def _local_raft_states(self) -> tuple[Sequence[LocalMember], list[Notice | None]]:
         """Return the members on this host and their published Raft states, or nothing if the process of any of them has
         exited."""
         notices = [decode_notice(member.notice[:]) for member in self._members]
@@ -304,7 +304,7 @@ class DirectReader:
                 await stream.send_request(Method.DIRECT, b"", remaining_s=inf)
                 offer = _decode_offer(await stream.receive_response())
                 async with AsyncExitStack() as held:
-                    notice = held.enter_context(await _receive_notice(stream))
+                    notice = held.enter_context(await _receive_raft_state_memory(stream))
                     held.callback(os.close, table := await stream.receive_file())
                     opened = await trio.to_thread.run_sync(_open_member_database, offer, table)
                     member = LocalMember(
@@ -319,7 +319,7 @@ class DirectReader:
                         await stream.wait_closed()
 
 
-async def _receive_notice(stream: TransferStream) -> mmap.mmap:
+async def _receive_raft_state_memory(stream: TransferStream) -> mmap.mmap:
     file = await stream.receive_file()
     try:
         return map_passed_file(file, NOTICE_BYTES)
@@ -327,7 +327,7 @@ async def _receive_notice(stream: TransferStream) -> mmap.mmap:
         os.close(file)
 
 
-def _map_bytes(offer: DirectReadOffer) -> int:
+def _memory_map_size(offer: DirectReadOffer) -> int:
     """Return the size of the memory map for a member's database, with headroom for growth."""
     return memory_bytes() // 4 + 2 * Path(offer.directory, DATA_FILE).stat().st_size
 
@@ -348,7 +348,7 @@ def _open_member_database(offer: DirectReadOffer, table: int) -> Tree:
     with folder_with_lock_table(Path(offer.directory), table) as linked:
         database = lmdb.open(
             str(linked),
-            map_size=_map_bytes(offer),
+            map_size=_memory_map_size(offer),
             readonly=True,
             create=False,
             readahead=False,

@@ -60,7 +60,7 @@ class LogIndex:
         """
         return tuple(self._runs[bisect_left(self._runs, self.sequence, key=_SEQUENCE) :]) if self._can_summarize else ()
 
-    def append_summary(self, runs: Sequence[EntryRun], next_index: int) -> None:
+    def append_segment_summary(self, runs: Sequence[EntryRun], next_index: int) -> None:
         """Add a segment's entries from its summary, without reading its records. They may replace
         entries of earlier segments."""
         self.truncate_from(runs[0].first)
@@ -91,9 +91,9 @@ class LogIndex:
         """Return the term of the entry at `index`, or None if the entry is not in the log."""
         if not self.first_index <= index < self.next_index:
             return None
-        return self.last_term if index >= self._runs[-1].first else self.find_run(index)[0].term
+        return self.last_term if index >= self._runs[-1].first else self.find_entry_run(index)[0].term
 
-    def find_run(self, index: int) -> tuple[EntryRun, int]:
+    def find_entry_run(self, index: int) -> tuple[EntryRun, int]:
         """Return the range of entries with one segment and term (`EntryRun`) that contains the entry at `index`, and
         the index that follows that range."""
         if not self.first_index <= index < self.next_index:

@@ -51,7 +51,7 @@ from metaraft.journal.segments import (
     replay_segments,
     seal_segment,
     segment_path,
-    verify_sealed,
+    verify_sealed_segment,
     write_segment,
 )
 from metaraft.raft.log import Entry
@@ -245,7 +245,7 @@ class Journal:
     def bytes(self) -> int:
         """The total size of all segments, including the records of truncated entries."""
         with self._state:
-            return self._end_offset - self._segments[self._sequences[0]].offset
+            return self._end_offset - self._segments[self._segment_sequences[0]].offset
 
     def bytes_after_compaction(self, index: int) -> int:
         """Return the size that the journal would have after `compact` has deleted the segments below `index`."""
@@ -258,15 +258,21 @@ class Journal:
         with self._state:
             if (first := max(index + 1, self.first_index)) > self.last_index:
                 return 0
-            run, stop = self._index.find_run(first)
-            end = self._offset_of_run(self._index.find_run(stop)[0]) if stop <= self.last_index else self._end_offset
-            return self._end_offset - end + (end - self._offset_of_run(run)) * (stop - first) // (stop - run.first)
+            run, stop = self._index.find_entry_run(first)
+            end = (
+                self._offset_of_entry_run(self._index.find_entry_run(stop)[0])
+                if stop <= self.last_index
+                else self._end_offset
+            )
+            return (
+                self._end_offset - end + (end - self._offset_of_entry_run(run)) * (stop - first) // (stop - run.first)
+            )
 
     def compaction_index_keeping(self, bytes_min: int) -> int:
         """Return the index to pass to `compact` in order to keep the newest segments, with at least `bytes_min` bytes
         in total."""
         with self._state:
-            kept = self._sequences
+            kept = self._segment_sequences
             count = bisect_right(kept, self._end_offset - bytes_min, key=lambda one: self._segments[one].offset)
             return self._index.first_index_from_segment(kept[max(0, count - 1)])
 
@@ -278,25 +284,25 @@ class Journal:
         with self._io, self._state:
             try:
                 for sequence in range(self._segment_sequence_of(index), self._index.sequence):
-                    verify_sealed(self._disk, self._segments[sequence])
+                    verify_sealed_segment(self._disk, self._segments[sequence])
             except OSError as error:
                 self._fail_permanently(error)
 
     @property
-    def _sequences(self) -> range:
+    def _segment_sequences(self) -> range:
         return range(self._index.sequence + 1 - len(self._segments), self._index.sequence + 1)
 
     @property
     def _end_offset(self) -> int:
         return self._active.offset + self._tail
 
-    def _offset_of_run(self, run: EntryRun) -> int:
+    def _offset_of_entry_run(self, run: EntryRun) -> int:
         return self._segments[run.sequence].offset + run.position
 
     def _segment_sequence_of(self, index: int) -> int:
         """Return the sequence number of the segment that has the entry at `index`, or the nearest entry if that is
         missing."""
-        return self._index.find_run(max(self.first_index, min(index, self.last_index)))[0].sequence
+        return self._index.find_entry_run(max(self.first_index, min(index, self.last_index)))[0].sequence
 
     def term_at(self, index: int) -> int | None:
         """Return the term of the entry at `index`, or None if the entry is not in the log."""
@@ -428,9 +434,9 @@ class Journal:
                 self._raise_if_failed()
                 batch = self._take_batch(ends_segment=ends_segment)
             if batch is not None:
-                self._persist_batch(batch)
+                self._write_batch_and_mark_durable(batch)
 
-    def write_idle_mark(self) -> None:
+    def write_sync_proof_record(self) -> None:
         """Write and sync a MARK record, which proves that the last batch was durable. Do nothing if there are new
         changes.
 
@@ -448,7 +454,7 @@ class Journal:
                 batch = self._take_batch(ends_segment=ends_segment)
                 self._marked = True
             if batch is not None:
-                self._persist_batch(batch)
+                self._write_batch_and_mark_durable(batch)
 
     def preallocate(self, bytes_min: int = 0) -> bool:
         """Preallocate disk space for the journal if it is running low, and return whether at least `bytes_min` is
@@ -481,9 +487,11 @@ class Journal:
                 self._raise_if_failed()
                 if self._durable_index < self.first_index:  # a reset of the log is not synced yet
                     return False
-                droppable = range(self._sequences[0], self._segment_sequence_of(min(below_index, self._durable_index)))
+                droppable = range(
+                    self._segment_sequences[0], self._segment_sequence_of(min(below_index, self._durable_index))
+                )
                 dropped = [self._segments.pop(sequence) for sequence in droppable[:segments_max]]
-                self._index.drop_segments_below(self._sequences[0])
+                self._index.drop_segments_below(self._segment_sequences[0])
                 self._cache.truncate_below(self._index.first_index)
                 self._reader.close_if_deleted()
             try:
@@ -507,7 +515,7 @@ class Journal:
             self._disk.close(self._lock)
             self._lock = -1
 
-    def _persist_batch(self, batch: _WriteBatch) -> None:
+    def _write_batch_and_mark_durable(self, batch: _WriteBatch) -> None:
         try:
             self._write_batch(batch)
         except OSError as error:

@@ -167,7 +167,7 @@ class RecordCodec(NamedTuple):
                 return
             start = record.end
 
-    def find_sync_proof(self, read: Read, bad: int, stop: int) -> Record | None:
+    def find_record_proving_sync(self, read: Read, bad: int, stop: int) -> Record | None:
         """Return a valid record after offset `bad` which proves that the bytes at `bad` had been synced, or None."""
         return next(
             (record for record in self.search_records(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None

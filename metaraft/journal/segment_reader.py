@@ -39,7 +39,7 @@ class SegmentReader:
     def read(self, index: int, stop: int, budget: int) -> list[Entry]:
         """Return entries from `index` on: at least one, and at most as many as a single read from one segment
         yields."""
-        run, run_stop = self._index.find_run(index)
+        run, run_stop = self._index.find_entry_run(index)
         segment, count = self._segments[run.sequence], min(stop, run_stop) - index
         read = partial(self._disk.read, self._get_segment_fd(run.sequence, segment))
         wanted = max(_READ_BYTES_MIN, min(_READ_BYTES_MAX, budget + RECORD_BYTES))

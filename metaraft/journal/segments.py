@@ -226,15 +226,15 @@ def recover(disk: Disk, directory: Path, owner: JournalOwner, spare: int, *, ski
     for name in disk.list_directory(directory):
         if name.endswith(SUFFIX + TEMPORARY_SUFFIX):
             disk.unlink(directory / name)
-    if _may_lack_seal(found.segments):
+    if _previous_segment_may_be_unsealed(found.segments):
         with _open_file(disk, found.segments[-2].path) as fd:
             seal_segment(disk, found.segments[-2], fd)
-    if not _replace_by_copy(disk, found.segments[-1], spare):
-        _rewrite_in_place(disk, found.segments[-1])
+    if not _replace_segment_with_synced_copy(disk, found.segments[-1], spare):
+        _rewrite_segment_in_place(disk, found.segments[-1])
     return found
 
 
-def _may_lack_seal(segments: list[Segment]) -> bool:
+def _previous_segment_may_be_unsealed(segments: list[Segment]) -> bool:
     """Return whether the previous process stopped after creating the newest segment but before using it.
 
     In that case, the SEAL record that ends the segment before it may be missing, or may be only in the page cache.
@@ -261,7 +261,7 @@ def replay_segments(disk: Disk, directory: Path, owner: JournalOwner, *, skim: b
     sealed = [_replay_older_segment(disk, segment, successor, replay, skim=skim) for segment, successor in pairs]
     active = segments[-1]
     _replay_newest_segment(disk, active, replay)
-    if _may_lack_seal(segments):
+    if _previous_segment_may_be_unsealed(segments):
         sealed[-1] = True
     for segment, is_sealed in zip(segments, sealed, strict=False):
         if not is_sealed:
@@ -271,7 +271,7 @@ def replay_segments(disk: Disk, directory: Path, owner: JournalOwner, *, skim: b
     return RecoveredJournal(replay.index, segments, replay.term, replay.voted_for)
 
 
-def verify_sealed(disk: Disk, segment: Segment) -> None:
+def verify_sealed_segment(disk: Disk, segment: Segment) -> None:
     """Verify the checksums of all records of a sealed segment.
 
     Raises Corrupt (JournalRot) if a record is invalid, and OSError if the drive fails.
@@ -346,7 +346,7 @@ class _ReplayState:
         The summary has no term and vote, but the newest segment always provides them.
         """
         self._begin_segment(segment)
-        self.index.append_summary(successor.previous_runs, successor.first_index)
+        self.index.append_segment_summary(successor.previous_runs, successor.first_index)
         segment.end = successor.previous_end
 
     def _begin_segment(self, segment: Segment) -> None:
@@ -415,11 +415,11 @@ def _replay_newest_segment(disk: Disk, segment: Segment, replay: _ReplayState) -
     with _open_file(disk, segment.path) as fd:
         read, size = partial(disk.read, fd), disk.size(fd)
         replay.apply_all(segment, read, size)
-        if segment.end == HEADER_BYTES or segment.codec.find_sync_proof(read, segment.end, size) is not None:
+        if segment.end == HEADER_BYTES or segment.codec.find_record_proving_sync(read, segment.end, size) is not None:
             raise journal_corruption_error(segment.path, segment.end, "invalid record")
 
 
-def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
+def _replace_segment_with_synced_copy(disk: Disk, segment: Segment, spare: int) -> bool:
     """Replace the newest segment with a synced copy that ends with a MARK record, so that all of it is durable.
 
     Return False if the disk has too little free space for the copy.
@@ -445,7 +445,7 @@ def _replace_by_copy(disk: Disk, segment: Segment, spare: int) -> bool:
     return True
 
 
-def _rewrite_in_place(disk: Disk, segment: Segment) -> None:
+def _rewrite_segment_in_place(disk: Disk, segment: Segment) -> None:
     """Make the newest segment durable without using additional space, and end it with a MARK record.
 
     All bytes after its end are overwritten with zeros, so that a record of a torn batch cannot become valid again

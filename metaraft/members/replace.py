@@ -22,7 +22,7 @@ import trio
 from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, request_start, wait_until_stored
+from cluster.local.supervisor import RUN_NAME, request_start, wait_until_saved_to_drives
 from cluster.text import human_seconds, plural
 from metaraft.members.folders import create_successor_folder, lock_journal, move_folder_aside, read_folder_incarnation
 from metaraft.members.operator import (
@@ -80,7 +80,7 @@ class MemberReplacement:
         elif not assigned.voter:
             self._report_commands_for_new_host()
         if not assigned.voter:
-            await self._wait_for_response(assigned)
+            await self._wait_until_successor_responds(assigned)
             await self._wait_for_promotion()
         delete_plan(self._config, self._node, self._plan)
         name, plan = self._node.name, self._plan
@@ -151,7 +151,7 @@ class MemberReplacement:
         if await self._is_successor_responding():
             return
         # Wait until `cluster.toml` is stored durably, or a power cut could lose the member's section in it.
-        await trio.to_thread.run_sync(wait_until_stored, Path(self._config.base))
+        await trio.to_thread.run_sync(wait_until_saved_to_drives, Path(self._config.base))
         if request_start(Path(self._config.base, RUN_NAME), self._node.name):
             self._report(f"the supervisor is restarting {self._node.name}")
         else:
@@ -201,7 +201,7 @@ class MemberReplacement:
             "if the address was wrong) to start over with a new replacement",
         )
 
-    async def _wait_for_response(self, assigned: SlotAssignment) -> None:
+    async def _wait_until_successor_responds(self, assigned: SlotAssignment) -> None:
         deadline = trio.current_time() + SUCCESSOR_TIMEOUT_S
         while not await self._is_successor_responding():
             if trio.current_time() > deadline:

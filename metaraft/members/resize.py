@@ -26,7 +26,7 @@ from metaraft.raft.membership import (
     ChangeAddress,
     Membership,
     RemoveSlot,
-    next_promotion,
+    next_learner_promotion,
 )
 
 CHANGE_RETRY_TIMEOUT_S = 15.0
@@ -85,7 +85,9 @@ async def promote_joining_members(operator: MembershipClient) -> Membership:
 
     Raises Refused if a change is invalid, and Unavailable or OutcomeUnknown if it keeps failing until the timeout.
     """
-    return await _apply_changes_until_done(operator, lambda leader: next_promotion(leader.in_force, leader.lacking))
+    return await _apply_changes_until_done(
+        operator, lambda leader: next_learner_promotion(leader.in_force, leader.lacking)
+    )
 
 
 async def remove_slot(operator: MembershipClient, slot: int) -> Membership:
@@ -104,7 +106,7 @@ def _next_change_for_removal(leader: MembersResponse, slot: int) -> Change | Non
     # Promote before removing. Otherwise the only voter could not leave, and a group of three voters would briefly have
     # two.
     after = membership.with_change(RemoveSlot(slot), membership.index)
-    return next_promotion(after, leader.lacking) or RemoveSlot(slot)
+    return next_learner_promotion(after, leader.lacking) or RemoveSlot(slot)
 
 
 async def commit_member_address(operator: MembershipClient, slot: int, address: str) -> Membership:

@@ -25,14 +25,21 @@ from msgspec.structs import replace
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, load
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.host_files import COPY_FILE
-from cluster.idle import IDLE_CHECK_INTERVAL_S, is_asleep, is_idle, sleep_until_poll, sleep_while_idle, wait_awake
-from cluster.keep_marks import clear_keep_marks, set_keep_mark
+from cluster.idle import (
+    IDLE_CHECK_INTERVAL_S,
+    is_asleep,
+    is_idle,
+    sleep_until_poll,
+    sleep_while_idle,
+    wait_until_drives_in_use,
+)
+from cluster.keep_marks import clear_no_erase_markers, set_no_erase_marker
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.hosts import local_nodes_only
-from cluster.local.setup import pack_setup, setup_version
+from cluster.local.setup import encode_host_config_backup, host_config_files_version
 from cluster.log import get_logger
 from cluster.mirror_folders import MirrorFolder
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 from metaraft.journal.journal import Journal
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S, REMOVAL_TIMEOUT_S, MirrorDrive, device_id_of
 from metaraft.mirror.newer_state import NewerMirrorTracker
@@ -48,7 +55,7 @@ from metaraft.mirror.writer import (
 )
 from metaraft.protocol.addresses import local_member_slots
 from metaraft.protocol.messages import Mended, MirrorState, MirrorStatus
-from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
+from metaraft.raft.history import Landmark, fingerprint_log_entry, histories_conflict
 from metaraft.raft.log import Entry
 from metaraft.rows.lookups import all_disks
 from metaraft.rows.pause import is_paused
@@ -240,12 +247,14 @@ class MirrorKeeper:
                 self._nodes = {one.node: False for one in disks}
                 self._nodes |= {one.node: True for one in disks if one.state != "removed"}
                 if before != (self._stamp, self._disk_states, self._is_paused):
-                    self._wake_drives()
+                    self._wake_drive_monitors()
                 self._update_placement()
                 await (
                     sleep_until_poll if self._job or self._problem or self._state == "starting" else sleep_while_idle
                 )(INTERVAL_S)
-                self._newer.keep_only([one.name for one in self._drives.values() if self._is_disk_in_use(one)])
+                self._newer.forget_disks_except(
+                    [one.name for one in self._drives.values() if self._is_disk_in_use(one)]
+                )
                 await self._newer.save()
 
     async def flush_for_shutdown(self) -> None:
@@ -253,7 +262,7 @@ class MirrorKeeper:
 
         If the first mirror is still being created, wait a limited time for it.
         """
-        with move_on_after_running(STOP_TIMEOUT_S):
+        with move_on_after_unfrozen_time(STOP_TIMEOUT_S):
             await self._read_settings()
             self._update_placement()
             self._is_stopping = True
@@ -277,14 +286,14 @@ class MirrorKeeper:
         def read() -> tuple[object, Config, tuple[ChunkdConfig, ...], set[int]] | None:
             config, stamp, has_mirror = (
                 self._config,
-                setup_version(self._config),
+                host_config_files_version(self._config),
                 any(map(self._needs_host_settings, drives)),
             )
             if stamp != self._stamp or (has_mirror and not self._setup):
                 # The file is probably being edited, so keep the previous configuration.
                 with suppress(Refused, OSError):
                     if (found := load(Path(config.base, FILE_NAME))).cluster_id == config.cluster_id:
-                        config, self._setup = found, pack_setup(found) if has_mirror else b""
+                        config, self._setup = found, encode_host_config_backup(found) if has_mirror else b""
             elif occasion == self._resolved:
                 return None
             return stamp, config, local_nodes_only(config).chunkd, {self._slot, *local_member_slots(config, membership)}
@@ -334,7 +343,7 @@ class MirrorKeeper:
     def _is_members_own_drive(self, drive: MirrorDrive) -> bool:
         return drive.device == self._device
 
-    def _independence_rank(self, drive: MirrorDrive) -> int:
+    def _failure_independence_rank(self, drive: MirrorDrive) -> int:
         """Rank how independent a disk is of the member's files.
 
         Return 0 for a disk next to the member's folder, 1 for a disk elsewhere on the member's drive, and 2 for another
@@ -349,10 +358,10 @@ class MirrorKeeper:
         member's drive does not need them if the member's files, or their copies in another folder of `trilith server`,
         are next to it: all would be lost together.
         """
-        distance = self._independence_rank(drive)
+        distance = self._failure_independence_rank(drive)
         return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
 
-    def _own_drive_entry_budget(self, drive: MirrorDrive) -> int:
+    def _log_bytes_max_on_own_drive(self, drive: MirrorDrive) -> int:
         free_bytes = 0 if drive.last_scan is None else drive.last_scan.free_bytes
         return min(SPARE_SEGMENTS * self._config.limits.journal_segment_bytes, max(MIB, free_bytes // SPARE_SHARE))
 
@@ -360,8 +369,8 @@ class MirrorKeeper:
         found = [
             one for one in self._drives.values() if self._may_store_mirror(one) and self._disk_state(one) == "active"
         ]
-        farthest = max(map(self._independence_rank, found), default=0)
-        return [one for one in found if self._independence_rank(one) == farthest]
+        farthest = max(map(self._failure_independence_rank, found), default=0)
+        return [one for one in found if self._failure_independence_rank(one) == farthest]
 
     def _update_placement(self) -> None:
         candidates, mirror, job = self._candidate_drives(), self._current, self._job
@@ -375,11 +384,11 @@ class MirrorKeeper:
             if mirror and (not self._may_store_mirror(mirror.drive) or self._disk_state(mirror.drive) == "removed"):
                 self._stop_writing(mirror)
         elif self._has_quorum() and self._store.applied > 0:
-            self._choose_drive_and_build(candidates)
+            self._choose_drive_and_build_mirror(candidates)
 
-    def _choose_drive_and_build(self, candidates: list[MirrorDrive]) -> None:
+    def _choose_drive_and_build_mirror(self, candidates: list[MirrorDrive]) -> None:
         mirror = self._current
-        reason = "missing" if mirror is None else self._reason_to_renew(mirror)
+        reason = "missing" if mirror is None else self._reason_for_new_full_copy(mirror)
         kept = mirror.drive if mirror is not None and not reason else None
         obstacles = {one: self._describe_drive_problem(one, for_base=one is not kept) for one in candidates}
         options = [
@@ -392,12 +401,17 @@ class MirrorKeeper:
         drive = None if chosen is None else self._drives[Path(chosen)]
         is_too_early = drive is not None and self._newer.is_unread(drive.name)
         if is_too_early or (mirror is None and any(map(self._has_resumable_mirror, candidates))):
-            self._wake_drives()
+            self._wake_drive_monitors()
         elif drive is not None and drive is not kept:
             folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
             self._job = _BuildJob(drive, folder, trio.CancelScope())
             self._nursery.start_soon(self._build_mirror, self._job, reason or "moved")
-        elif mirror is not None and reason and mirror.drive in candidates and self._blocks_its_replacement(mirror):
+        elif (
+            mirror is not None
+            and reason
+            and mirror.drive in candidates
+            and self._must_delete_before_replacement(mirror)
+        ):
             self._in_the_way = mirror.folder
             self._useless.add(mirror.folder)
             self._stop_writing(mirror)
@@ -406,7 +420,7 @@ class MirrorKeeper:
         else:
             self._problem = ""
 
-    def _blocks_its_replacement(self, mirror: MirrorWriter) -> bool:
+    def _must_delete_before_replacement(self, mirror: MirrorWriter) -> bool:
         """Return whether this mirror must be deleted to make space for its replacement on the member's own drive.
 
         Without a replacement, its entries would eventually fill that drive.
@@ -420,13 +434,13 @@ class MirrorKeeper:
         return (
             drive.is_usable
             and drive.failures < CONTINUE_FAILURES_MAX
-            and any(map(self._is_interrupted, drive.known_mirror_folders))
+            and any(map(self._is_interrupted_own_mirror, drive.known_mirror_folders))
         )
 
     def _slots_with_mirror_on(self, drive: MirrorDrive) -> frozenset[int]:
         return frozenset(one.slot for one in drive.known_mirror_folders if one.cluster_id == self._config.cluster_id)
 
-    def _reason_to_renew(self, mirror: MirrorWriter) -> str:
+    def _reason_for_new_full_copy(self, mirror: MirrorWriter) -> str:
         copy_s = mirror.base_bytes / (self._config.limits.snapshot_bytes_per_s or ASSUMED_COPY_BYTES_PER_S)
         wait_s = min(max(ERASURE_DELAY_COPIES * copy_s, ERASURE_DELAY_S_MIN), ERASURE_DELAY_S_MAX)
         if mirror.metadata.erased_s is not None and abs(time.time() - mirror.metadata.erased_s) >= wait_s:
@@ -434,7 +448,7 @@ class MirrorKeeper:
         if self._has_all_members and not mirror.offset:
             return "format"
         bytes_min = (
-            self._own_drive_entry_budget(mirror.drive)
+            self._log_bytes_max_on_own_drive(mirror.drive)
             if self._is_members_own_drive(mirror.drive)
             else ENTRIES_BYTES_MIN
         )
@@ -465,7 +479,7 @@ class MirrorKeeper:
         try:
             with scope, self._copier.begin_copy("a mirror") as copy:
                 first_index = copy.index
-                snapshot = await self._copy_base(copy, drive, folder)
+                snapshot = await self._copy_database_to_mirror(copy, drive, folder)
                 log_position = self._journal.incarnation, snapshot.index, self._journal.term_at(snapshot.index) or 0
                 stored = await drive.run_in_thread(create_mirror_log, folder, *log_position, snapshot.size)
                 self._start_writing(mirror := MirrorWriter(drive, folder, stored, self._journal))
@@ -479,7 +493,7 @@ class MirrorKeeper:
                     # The old mirror's own task will hit and report the same error.
                     with suppress(TrilithError, OSError):
                         await old.catch_up(self._commit(), self._setup)
-                if copy.has_changes and (old is None or old.may_have_erased_between(first_index, snapshot.index)):
+                if copy.has_changes and (old is None or old.may_have_erased_data_between(first_index, snapshot.index)):
                     # Free pages in the new copy may still contain the erased data.
                     await mirror.update_metadata(erased_s=time.time())
                 await self._read_settings()
@@ -495,9 +509,11 @@ class MirrorKeeper:
         if mirror is not None and mirror is not self._current:
             self._stop_writing(mirror)
         self._job = None
-        self._wake_drives()
+        self._wake_drive_monitors()
 
-    async def _copy_base(self, copy: DatabaseCopy, drive: MirrorDrive, folder: MirrorFolder) -> SnapshotInfo:
+    async def _copy_database_to_mirror(
+        self, copy: DatabaseCopy, drive: MirrorDrive, folder: MirrorFolder
+    ) -> SnapshotInfo:
         await drive.run_in_thread(create_mirror_folder, folder)
         if self._is_members_own_drive(drive) and self._store.tree_bytes <= THREAD_BYTES_MAX:
             return await copy.write_to_file(folder.path / BASE)
@@ -543,7 +559,7 @@ class MirrorKeeper:
     async def _scrub_when_due(self) -> None:
         while True:
             await sleep_while_idle(DRIVE_SCAN_INTERVAL_S)
-            await wait_awake()
+            await wait_until_drives_in_use()
             mirror, interval_s = self._current, self._config.timings.chunk_scrub_s
             if mirror is not None and abs(time.time() - mirror.metadata.verified_s) >= interval_s > 0:
                 with suppress(TrilithError):  # the error is already logged and shown in the status
@@ -581,7 +597,7 @@ class MirrorKeeper:
         if mirror is self._current:
             self._current = None
             self._scrub_scope.cancel()
-        self._wake_drives()
+        self._wake_drive_monitors()
 
     def _record_drive_failure(self, drive: MirrorDrive, error: Exception, wasted_s: float = 0.0) -> None:
         drive.record_failure(error, wasted_s)
@@ -592,7 +608,7 @@ class MirrorKeeper:
 
     # ---- monitoring the drives
 
-    def _wake_drives(self) -> None:
+    def _wake_drive_monitors(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
@@ -612,9 +628,9 @@ class MirrorKeeper:
                 for fitting in await self._find_resumable_mirrors(drive, folders):
                     await self._maybe_resume_mirror(fitting)
                 self._unread.discard(drive)
-                await self._save_ahead_marks(drive)
+                await self._persist_newer_mirror_flags(drive)
                 for folder in folders:
-                    if drive.is_usable and self._is_stale(folder):
+                    if drive.is_usable and self._should_delete_mirror(folder):
                         await drive.run_in_thread(folder.remove, extra_s=REMOVAL_TIMEOUT_S)
                         self._useless.discard(folder)
                         self._written.discard(folder.random)
@@ -636,11 +652,11 @@ class MirrorKeeper:
         found = [
             await self._compare_with_journal(drive, one)
             for one in folders
-            if drive.is_usable and self._is_interrupted(one)
+            if drive.is_usable and self._is_interrupted_own_mirror(one)
         ]
         before = self._newer.mirrors_ahead
         for folder in self._ahead.intersection(folders) - self._of_other_history if drive.is_usable else ():
-            await self._maybe_clear_ahead_state(drive, folder)
+            await self._clear_newer_flag_if_caught_up(drive, folder)
         if drive.is_usable:
             self._newer.record_drive_read(
                 drive.name, [one.path for one in drive.known_mirror_folders if one in self._ahead]
@@ -648,10 +664,10 @@ class MirrorKeeper:
             if self._newer.is_unread(drive.name):
                 await self._newer.save()
         if self._newer.mirrors_ahead != before:
-            self._wake_drives()
+            self._wake_drive_monitors()
         return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
 
-    async def _maybe_clear_ahead_state(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
+    async def _clear_newer_flag_if_caught_up(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
         """Stop treating a mirror as newer than its member, once the member has received the mirror's entries again from
         the other members."""
         with suppress(Corrupt, Refused, OSError):  # a damaged mirror is kept, because a recovery may need it
@@ -666,7 +682,7 @@ class MirrorKeeper:
                 return
         self._of_other_history.add(folder)
 
-    async def _save_ahead_marks(self, drive: MirrorDrive) -> None:
+    async def _persist_newer_mirror_flags(self, drive: MirrorDrive) -> None:
         cluster_id = self._config.cluster_id
         if not self._unread:
             await self._newer.save()
@@ -674,9 +690,11 @@ class MirrorKeeper:
             wanted := (bool(self._newer.mirrors_ahead), self._local_slots)
         ):
             if self._newer.mirrors_ahead:
-                await drive.run_in_thread(set_keep_mark, drive.folder, cluster_id, self._slot)
+                await drive.run_in_thread(set_no_erase_marker, drive.folder, cluster_id, self._slot)
             else:
-                await drive.run_in_thread(clear_keep_marks, drive.folder, cluster_id, self._local_slots - {self._slot})
+                await drive.run_in_thread(
+                    clear_no_erase_markers, drive.folder, cluster_id, self._local_slots - {self._slot}
+                )
             self._marked[drive] = wanted
 
     async def _compare_with_journal(self, drive: MirrorDrive, folder: MirrorFolder) -> MirrorWriter | None:
@@ -721,8 +739,8 @@ class MirrorKeeper:
         if self._journal.term_at(last_data.index) == last_data.term:
             # An applied entry may be damaged, or may be compacted at this moment.
             with translate_disk_errors(), suppress(Corrupt, IndexError):
-                own.append(landmark_for_entry(self._journal.entry(last_data.index)))
-        return histories_conflict(own, [end, landmark_for_entry(last_data)])
+                own.append(fingerprint_log_entry(self._journal.entry(last_data.index)))
+        return histories_conflict(own, [end, fingerprint_log_entry(last_data)])
 
     async def _maybe_resume_mirror(self, mirror: MirrorWriter) -> None:
         drive, folder, index = mirror.drive, mirror.folder, mirror.end.last_index
@@ -747,7 +765,7 @@ class MirrorKeeper:
     def _is_being_written(self, folder: MirrorFolder) -> bool:
         return any(one is not None and one.folder.random == folder.random for one in (self._job, *self._writers))
 
-    def _is_interrupted(self, folder: MirrorFolder) -> bool:
+    def _is_interrupted_own_mirror(self, folder: MirrorFolder) -> bool:
         """Return whether the folder has a mirror of this member that is not being written, and that may be
         continued."""
         is_excluded = (
@@ -755,7 +773,7 @@ class MirrorKeeper:
         )
         return self._is_own_mirror(folder) and not is_excluded
 
-    def _is_stale(self, folder: MirrorFolder) -> bool:
+    def _should_delete_mirror(self, folder: MirrorFolder) -> bool:
         state, is_own = self._state, self._is_own_mirror(folder)
         if self._is_being_written(folder):
             return False

@@ -86,7 +86,7 @@ class NewerMirrorTracker:
                 self._records[disk] = _DriveRecord(self._index_at_start, time.time(), old.ahead)
                 self._missed_now.add(disk)
 
-    def keep_only(self, disks: Collection[str]) -> None:
+    def forget_disks_except(self, disks: Collection[str]) -> None:
         """Forget all disks except these, because the others were removed from the cluster."""
         self._records = {name: one for name, one in self._records.items() if name in disks}
 

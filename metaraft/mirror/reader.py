@@ -22,11 +22,11 @@ from cluster.limits import MIB
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import find_mirror_log_offset, read_manifest
 from metaraft.journal.records import HEADER_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
-from metaraft.raft.history import Landmark, landmark_for_entry
+from metaraft.raft.history import Landmark, fingerprint_log_entry
 from metaraft.raft.log import Entry
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.snapshot_file import open_snapshot
-from metaraft.storage.inspect import read_landmarks
+from metaraft.storage.inspect import read_entry_fingerprints
 
 BASE = "base"
 ENTRIES = "entries"
@@ -44,7 +44,7 @@ class _MirrorSegment(NamedTuple):
         for record in codec.iter_records(self.read, start, self.size):
             yield record
             start = record.end
-        if codec.find_sync_proof(self.read, start, self.size) is not None:
+        if codec.find_record_proving_sync(self.read, start, self.size) is not None:
             raise _mirror_damaged_error(self.file, f"its log has an invalid record at byte {start}")
 
     def find_recent_write_offset(self) -> int:
@@ -52,7 +52,9 @@ class _MirrorSegment(NamedTuple):
         be read without reading all of it."""
         back = MIB // 16
         while back < self.size:
-            if (proof := self.header.codec.find_sync_proof(self.read, self.size - back, self.size)) is not None:
+            if (
+                proof := self.header.codec.find_record_proving_sync(self.read, self.size - back, self.size)
+            ) is not None:
                 return proof.synced
             back *= 4
         return HEADER_BYTES
@@ -130,9 +132,9 @@ class Mirror:
         Raises Corrupt or Refused if the mirror is damaged, and OSError if the drive fails.
         """
         if landmark.entry > read_manifest(self.base_file).index:
-            return any(landmark_for_entry(one) == landmark for one in self.entries() if one.index == landmark.entry)
+            return any(fingerprint_log_entry(one) == landmark for one in self.entries() if one.index == landmark.entry)
         with open_snapshot(self.base_file) as txn:
-            return landmark in read_landmarks(LmdbReader(txn), self.cluster_id)
+            return landmark in read_entry_fingerprints(LmdbReader(txn), self.cluster_id)
 
     def stopped_cleanly(self) -> bool:
         """Return whether the mirror ends with a clean stop of its member, and so has all entries it knew to be

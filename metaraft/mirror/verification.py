@@ -22,7 +22,7 @@ from cluster.disk import lock_file
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.limits import MIB
-from cluster.local.setup import unpack_setup
+from cluster.local.setup import decode_host_config_backup
 from cluster.memory import memory_budget
 from metaraft.backup import backup_file
 from metaraft.mirror.drive import error_message
@@ -52,7 +52,7 @@ def verify_mirror(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes
             manifest = backup_file.finalize_backup_file(mirror.base_file, snapshot, __version__, on_bytes)
             backup_file.verify_database_hash(mirror.base_file, manifest, lambda _count: None, lambda _piece: None)
         deque(mirror.entries(), maxlen=0)
-        if (packed := mirror.read_host_settings()) and unpack_setup(packed) is None:
+        if (packed := mirror.read_host_settings()) and decode_host_config_backup(packed) is None:
             raise Corrupt("MirrorDamaged", f"the settings in {mirror.folder} are damaged")
     except (TrilithError, OSError) as error:
         raise Corrupt("MirrorDamaged", error_message(error)) from error

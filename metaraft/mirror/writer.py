@@ -151,7 +151,7 @@ class MirrorWriter:
         return self.end.last_index + len(self._pending)
 
     @property
-    def _file(self) -> Path:
+    def _log_file(self) -> Path:
         return self.folder.path / (BASE if self.offset else ENTRIES)
 
     def lag_s(self, commit: int) -> float:
@@ -159,13 +159,13 @@ class MirrorWriter:
         is_current = self._last_read_index >= commit and self._effect is EntryEffect.ROUTINE
         return 0.0 if is_current else trio.current_time() - self.current_at
 
-    def may_have_erased_between(self, first: int, last: int) -> bool:
+    def may_have_erased_data_between(self, first: int, last: int) -> bool:
         """Return whether a log entry after index `first`, up to index `last`, may have erased data, such as an
         encryption key, that the mirror still contains."""
         return self._erased_to > first or self._last_read_index < last
 
     async def truncate_torn_write(self) -> None:
-        await self.drive.run_in_thread(_truncate_file, self._file, self.offset + self.end.size)
+        await self.drive.run_in_thread(_truncate_file, self._log_file, self.offset + self.end.size)
 
     async def catch_up(self, commit: int, setup: bytes, *, seal: bool = False) -> None:
         """Write the entries up to `commit`, and the host's settings (`setup`) if they have changed.
@@ -242,7 +242,7 @@ class MirrorWriter:
         if self._effect is EntryEffect.ERASES and self.metadata.erased_s is None:
             await self._update_metadata_locked(erased_s=time.time())
         self.end = await self.drive.run_in_thread(
-            _append_records, self._file, self.offset, self.header, self.end, tuple(self._pending), closing
+            _append_records, self._log_file, self.offset, self.header, self.end, tuple(self._pending), closing
         )
         self._pending, self._pending_bytes, self._effect = [], 0, EntryEffect.ROUTINE
 

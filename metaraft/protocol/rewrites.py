@@ -82,7 +82,7 @@ def storage_goal(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
     return StorageGoal(scheme, encrypt, decompress=stored.saved_bytes > 0)
 
 
-def surely_meets_goal(bucket: Bucket, version: Version) -> bool:
+def is_certainly_in_target_format(bucket: Bucket, version: Version) -> bool:
     """Return True if a quick test shows that a version is stored in the bucket's target format, which is the case for
     most new versions. If it returns False, only `storage_goal` can decide."""
     if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:

@@ -106,7 +106,7 @@ def _snapshot_summary(rows: Reader, bucket: Bucket, timeline: Timeline) -> Snaps
 _NUL = b"\x00"
 
 
-def list_view_objects(view: BucketView, query: ListObjects, rows_max: int) -> ObjectsFound:
+def list_objects_in_past_state(view: BucketView, query: ListObjects, rows_max: int) -> ObjectsFound:
     """Return one page of the objects in a past state of a bucket. Works like `list_objects`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, revision = query.after.encode().partition(_NUL)
@@ -146,7 +146,7 @@ def list_view_objects(view: BucketView, query: ListObjects, rows_max: int) -> Ob
     return ObjectsFound(tuple(objects), tuple(prefixes), None, view.bucket)
 
 
-def list_view_versions(view: BucketView, query: ListVersions, rows_max: int) -> VersionsFound:
+def list_versions_in_past_state(view: BucketView, query: ListVersions, rows_max: int) -> VersionsFound:
     """Return one page of the versions in a past state of a bucket. Works like `list_versions`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)
@@ -206,7 +206,7 @@ def _span_after_marker(
 def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
     """Return one page of the keys that differ between two states of a bucket. Each key costs up to four row reads: a
     live row and a preserved row in each state."""
-    old, new = (view_at_point(rows, bucket, point) for point in (query.old, query.new))
+    old, new = (view_at_snapshot_or_time(rows, bucket, point) for point in (query.old, query.new))
     if isinstance(old, Failed):
         return old
     if isinstance(new, Failed):
@@ -230,7 +230,7 @@ def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) 
     return DiffFound(bucket, tuple(found), None if next(keys, None) is None else after.decode())
 
 
-def view_at_point(rows: Reader, bucket: Bucket, point: Point | None) -> BucketView | Failed:
+def view_at_snapshot_or_time(rows: Reader, bucket: Bucket, point: Point | None) -> BucketView | Failed:
     revision = None if point is None else revision_at(rows, bucket, point)
     return revision if isinstance(revision, Failed) else BucketView(rows, bucket, revision)
 

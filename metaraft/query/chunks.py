@@ -117,7 +117,7 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
         elif chunk.count:
             chunks.append(_listed_chunk(scheme, chunk_id, chunk, registered))
             left -= 1
-        elif not _is_counted_elsewhere(rows, space, schemes, last):
+        elif not _is_counted_under_another_scheme(rows, space, schemes, last):
             garbage_bytes += chunk.size
     return ChunksFound(tuple(chunks), None, garbage_bytes)
 
@@ -217,7 +217,7 @@ def _listed_stripe(
     return ListedChunk(scheme, chunk_id, stripe.size, holders, fragments)
 
 
-def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:
+def _is_counted_under_another_scheme(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:
     """Return whether the row of another scheme already accounts for this chunk, whose files all schemes share. That is
     the case for a row with references, and for an unreferenced row under a scheme that sorts earlier."""
     own, chunk_id = position[:SCHEME_BYTES], position[SCHEME_BYTES:]

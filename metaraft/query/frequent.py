@@ -19,12 +19,12 @@ from metaraft.query import (
     quotas,
 )
 from metaraft.query.bucket_snapshots import (
-    list_view_objects,
-    list_view_versions,
+    list_objects_in_past_state,
+    list_versions_in_past_state,
 )
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
-from metaraft.query.search import find_objects, find_view_objects
+from metaraft.query.search import find_objects, find_objects_in_past_state
 from metaraft.query.stripes import get_stripes
 from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_revision
 from metaraft.rows.bucket_snapshots.view import BucketView, view_of_alias
@@ -131,9 +131,15 @@ FREQUENT_QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.objects.GetParts: objects.get_parts,
     queries.chunks.GetHolders: objects.get_holders,
     queries.stripes.GetStripes: get_stripes,
-    queries.objects.ListObjects: _with_adaptive_page_size(with_bucket_or_alias(list_objects, list_view_objects)),
-    queries.objects.ListVersions: _with_adaptive_page_size(with_bucket_or_alias(list_versions, list_view_versions)),
-    queries.objects.FindObjects: _with_adaptive_page_size(with_bucket_or_alias(find_objects, find_view_objects)),
+    queries.objects.ListObjects: _with_adaptive_page_size(
+        with_bucket_or_alias(list_objects, list_objects_in_past_state)
+    ),
+    queries.objects.ListVersions: _with_adaptive_page_size(
+        with_bucket_or_alias(list_versions, list_versions_in_past_state)
+    ),
+    queries.objects.FindObjects: _with_adaptive_page_size(
+        with_bucket_or_alias(find_objects, find_objects_in_past_state)
+    ),
     queries.uploads.GetUpload: with_bucket(list_uploads.get_upload),
     queries.uploads.ListParts: with_bucket(list_uploads.list_parts),
     queries.uploads.ListUploads: with_bucket_or_alias(list_uploads.list_uploads, _empty_upload_listing),

@@ -9,7 +9,7 @@ from metaraft.protocol.jobs import invalid_scope
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.jobs import JobPairsFound, JobsFound, ListJobPairs, ListJobs
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.bucket_snapshots import view_at_point
+from metaraft.query.bucket_snapshots import view_at_snapshot_or_time
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.inventory import first_inventory_due_ms
 from metaraft.rows.job_forecast import QuotaForecast
@@ -83,4 +83,4 @@ def _with_quota_forecast(rows: Reader, query: ListJobPairs, source: Bucket, foun
 
 def _bucket_view(rows: Reader, name: str, point: Point | None) -> BucketView | Failed:
     bucket = find_bucket(rows, name)
-    return bucket if isinstance(bucket, Failed) else view_at_point(rows, bucket, point)
+    return bucket if isinstance(bucket, Failed) else view_at_snapshot_or_time(rows, bucket, point)

@@ -32,7 +32,7 @@ from metaraft.rows.schema import (
     versions_prefix,
     versions_range_end,
 )
-from metaraft.rows.version_ids import revision_of_deleted_marker_version
+from metaraft.rows.version_ids import listing_resume_revision
 
 
 def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: int) -> VersionsFound:
@@ -94,7 +94,7 @@ def marker_revision(view: BucketView, key: bytes, query: ListVersions) -> int | 
         return query.after_revision
     if (row := view.specified_version_row(key, VersionSelector.from_version_id(named))) is not None:
         return revision_from_row_key(row[0])
-    return revision_of_deleted_marker_version(
+    return listing_resume_revision(
         view.rows, view.bucket, versions_prefix(view.bucket.space, view.bucket.bucket_id, key), named
     )
 

@@ -62,7 +62,9 @@ def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) ->
         row := rows.first(start, prefix_range_end(base))
     ):
         key = row[0][len(base) :].partition(b"\x00")[0]
-        if not query.express and stored.is_awaiting_scan(link, versions_prefix(space, link.bucket_id, key)):
+        if not query.express and stored.is_awaiting_existing_versions_scan(
+            link, versions_prefix(space, link.bucket_id, key)
+        ):
             break
         if not share.has_key(link.bucket_id, key):
             if not (skips := skips - 1):

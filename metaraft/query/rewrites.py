@@ -23,7 +23,7 @@ from metaraft.protocol.slices import SKIPPED_ROWS_MAX
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.bucket_snapshots.versions import find_live_or_preserved_row
 from metaraft.rows.lookups import decode_bucket, decode_version
-from metaraft.rows.rewrites import decode_queued, find_rewrite_progress, find_version, iter_part_heads
+from metaraft.rows.rewrites import decode_queued, find_rewrite_progress, find_version, iter_parts_metadata
 from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,
     VERSION_TAIL_BYTES,
@@ -99,7 +99,7 @@ def estimate_rewrite(rows: Reader, bucket: Bucket, query: EstimateRewrite, rows_
     survey, left = RewriteEstimate(), min(rows_max, ESTIMATE_ROWS_MAX)
     for key, value in _versions_after(rows, bucket, query.cursor):
         version = decode_version(value)
-        goal, parts = storage_goal(planned, version), list(iter_part_heads(rows, bucket.space, version.body))
+        goal, parts = storage_goal(planned, version), list(iter_parts_metadata(rows, bucket.space, version.body))
         survey.content_bytes += version.size
         if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
             survey.rewritten += 1

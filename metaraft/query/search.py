@@ -12,7 +12,7 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListObjects, ObjectsFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.search import ANY_VALUE, Filter, FilterMatcher
-from metaraft.query.bucket_snapshots import list_view_objects
+from metaraft.query.bucket_snapshots import list_objects_in_past_state
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, row_key_after_object, span_after_marker
 from metaraft.query.list_objects import decode_version_head, decode_version_without_body, entry_bytes, listed_object
 from metaraft.rows.bucket_snapshots.view import BucketView
@@ -64,7 +64,7 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
     return ObjectsFound(tuple(found), (), None, bucket)
 
 
-def find_view_objects(view: BucketView, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
+def find_objects_in_past_state(view: BucketView, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
     """Return one page of the objects in a past state of a bucket that match the query's filter. The tags of that time
     may be in other rows, so this filters the result of an ordinary listing."""
     wanted = query.filter
@@ -72,7 +72,10 @@ def find_view_objects(view: BucketView, query: FindObjects, rows_max: int) -> Ob
         return refused("InvalidArgument", reason)
     with_attributes = query.with_attributes or bool(wanted.tags or wanted.metadata)
     listing = ListObjects(query.bucket, query.prefix, "", query.after, _page_limit(query), with_attributes)
-    page, matcher = list_view_objects(view, listing, _keys_to_examine_max(wanted, rows_max)), FilterMatcher(wanted)
+    page, matcher = (
+        list_objects_in_past_state(view, listing, _keys_to_examine_max(wanted, rows_max)),
+        FilterMatcher(wanted),
+    )
     found = (
         one
         for one in page.objects

@@ -27,7 +27,7 @@ from typing import Literal
 import msgspec
 
 from cluster.errors import Corrupt, TrilithError
-from cluster.limits import Limits, Timings, invalid_timings
+from cluster.limits import Limits, Timings, why_timings_invalid
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER
 from metaraft.raft.engine import RaftEngine
 from metaraft.raft.log import BrokenInvariant, Log
@@ -128,7 +128,7 @@ class RaftCore:
         Raises ValueError for timings that cannot work. Raises Corrupt if the journal ends before `applied`
         (JournalBehindState) or starts too far after it (StateBehindJournal).
         """
-        reason = invalid_timings(timings)
+        reason = why_timings_invalid(timings)
         if reason is not None:
             raise ValueError(reason)
         if applied > journal.last_index:
@@ -242,7 +242,7 @@ class RaftCore:
         """
         self._member.is_idle = is_idle
 
-    def record_slow_sync(self, waited_s: float) -> list[tuple[int, Message]]:
+    def build_slow_sync_keepalives(self, waited_s: float) -> list[tuple[int, Message]]:
         """Record that a slow disk sync is delaying the next Raft step, and return the `SlowSync` keep-alive messages to
         send to the other members immediately.
 

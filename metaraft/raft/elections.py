@@ -146,9 +146,9 @@ class Elector(syncobj.SyncObj):
 
     def _count_pre_votes(self) -> None:
         if self._pre_votes is not None and len(self._pre_votes) >= self.majority:
-            self._campaign(transferred=False)
+            self._trigger_election(transferred=False)
 
-    def _campaign(self, *, transferred: bool) -> None:
+    def _trigger_election(self, *, transferred: bool) -> None:
         """Make PySyncObj start an election when its timers run (`tick`) in the current Raft step."""
         self._pre_votes = None
         self._votes = {self.slot}
@@ -158,10 +158,10 @@ class Elector(syncobj.SyncObj):
 
     def _cancel_pre_vote(self) -> None:
         self._pre_votes = None
-        self._cancel_campaign()
+        self._cancel_triggered_election()
 
-    def _cancel_campaign(self) -> None:
-        """Undo `_campaign` if PySyncObj has not started the election, which happens while no other member is
+    def _cancel_triggered_election(self) -> None:
+        """Undo `_trigger_election` if PySyncObj has not started the election, which happens while no other member is
         reachable."""
         if self._SyncObj__raftElectionDeadline == _CAMPAIGN_NOW:
             self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
@@ -205,7 +205,7 @@ class Elector(syncobj.SyncObj):
 
     def _on_timeout_now(self, slot: int, message: TimeoutNow) -> None:
         if message.term == self.term and slot == self.leader and self._is_voter:
-            self._campaign(transferred=True)
+            self._trigger_election(transferred=True)
 
     # ---- voting
 

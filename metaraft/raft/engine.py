@@ -151,8 +151,8 @@ class RaftEngine(Elector):
         if led or self._is_election_due():
             self.doTick(0.0)
         if led and self.state != LEADER:
-            self._hand_over_to_best_voter()
-        self._cancel_campaign()
+            self._ask_best_voter_to_campaign()
+        self._cancel_triggered_election()
         if self._won_term is not None:
             if self._won_term == self.term and self.state == CANDIDATE:
                 self._start_leading()
@@ -184,7 +184,7 @@ class RaftEngine(Elector):
         self.transfer = slot
         self._transfer_until = clock.now + self._timings.election_timeout_max_s
 
-    def _hand_over_to_best_voter(self) -> None:
+    def _ask_best_voter_to_campaign(self) -> None:
         """Send `TimeoutNow` to the reachable voter with the longest matching log, after stepping down for lack of a
         quorum.
 
@@ -202,7 +202,7 @@ class RaftEngine(Elector):
         If a heartbeat is due, every follower gets at least an empty append. With `for_reads`, enough followers for a
         majority get one.
         """
-        to_all = self.heartbeat_due or (for_reads and not self._schedule_fastest_majority())
+        to_all = self.heartbeat_due or (for_reads and not self._schedule_appends_to_fastest_majority())
         self.heartbeat_due = False
         batches: dict[int, tuple[tuple[tuple[int, bytes], ...], int]] = {}
         last_index = self.log.last_index
@@ -222,7 +222,7 @@ class RaftEngine(Elector):
             if peer.slot == self.transfer and peer.match == self.log.last_index:
                 self.outbox.queue_message(peer.slot, TimeoutNow(self.term))
 
-    def _schedule_fastest_majority(self) -> bool:
+    def _schedule_appends_to_fastest_majority(self) -> bool:
         """Schedule an append to the fastest voters that make up a majority. Return False if one of them is busy or may
         be down.
 

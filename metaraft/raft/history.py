@@ -35,11 +35,13 @@ class Landmark(msgspec.Struct, frozen=True, array_like=True, order=True):
     digest: bytes = b""
 
 
-def landmark_for_entry(entry: Entry) -> Landmark:
+def fingerprint_log_entry(entry: Entry) -> Landmark:
     return Landmark(entry.index, entry.term, entry.data and blake3(entry.data).digest(8))
 
 
-def update_landmarks(landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry) -> tuple[Landmark, ...]:
+def update_entry_fingerprints(
+    landmarks: tuple[Landmark, ...], previous_term: int, entry: Entry
+) -> tuple[Landmark, ...]:
     """Return a database's landmarks (fingerprints of log entries) after it has applied `entry`.
 
     Three entries are recorded at each change of term: the last entry of the old term, the first entry of the new term,
@@ -49,7 +51,7 @@ def update_landmarks(landmarks: tuple[Landmark, ...], previous_term: int, entry:
     if last.term == entry.term and (last.digest or not entry.data):
         return landmarks
     before = [Landmark(entry.index - 1, previous_term)] * (last.entry < entry.index - 1 and previous_term > 0)
-    return (*landmarks, *before, landmark_for_entry(entry))[-LANDMARKS_MAX:]
+    return (*landmarks, *before, fingerprint_log_entry(entry))[-LANDMARKS_MAX:]
 
 
 def histories_conflict(*histories: Iterable[Landmark]) -> bool:
@@ -65,7 +67,7 @@ def histories_conflict(*histories: Iterable[Landmark]) -> bool:
     )
 
 
-def find_minority_copies[T](copies: Sequence[T], differ: Callable[[T, T], bool]) -> tuple[list[T], bool]:
+def find_copies_with_minority_history[T](copies: Sequence[T], differ: Callable[[T, T], bool]) -> tuple[list[T], bool]:
     """Return the copies whose history conflicts with that of the largest group, and whether there is a largest group.
 
     A copy with an older state from before the fork counts for neither side. If there is a tie, the second result is

@@ -264,7 +264,7 @@ class LeaderProgress(msgspec.Struct, frozen=True):
     matches: Mapping[int, int]
 
 
-def next_promotion(membership: Membership, lag_by_slot: dict[int, int]) -> PromoteLearner | None:
+def next_learner_promotion(membership: Membership, lag_by_slot: dict[int, int]) -> PromoteLearner | None:
     """Return the next promotion of a learner that leads to an odd number of voters, or None if there is none.
 
     `lag_by_slot` is the leader's replication lag for each slot, in entries.
@@ -290,7 +290,7 @@ def check_change_allowed(membership: Membership, change: Change, progress: Leade
         return Unavailable("ChangeUnderWay", "an earlier change, or this leader's first entry, is not committed yet")
     match change:
         case AddLearner():
-            return _check_addition_allowed(membership, slot)
+            return _check_member_addition_allowed(membership, slot)
         case PromoteLearner() | ChangeAddress() if not membership.is_assigned(slot, change.incarnation):
             assigned = membership.assignments[slot].incarnation
             return Refused("NotSeated", f"slot {slot} is of incarnation {assigned}, not {change.incarnation}")
@@ -301,10 +301,10 @@ def check_change_allowed(membership: Membership, change: Change, progress: Leade
         case ChangeAddress():
             return None
         case ReplaceVoter() | RemoveSlot():
-            return _check_removal_allowed(membership, change, progress)
+            return _check_member_removal_allowed(membership, change, progress)
 
 
-def _check_addition_allowed(membership: Membership, slot: int) -> TrilithError | None:
+def _check_member_addition_allowed(membership: Membership, slot: int) -> TrilithError | None:
     if slot in membership.assignments or slot in membership.removed or not 1 <= slot <= SLOT_NUMBER_MAX:
         return Refused("SlotTaken", f"slot {slot} is in use, was in use, or is not one of 1 to {SLOT_NUMBER_MAX}")
     if len(membership.assignments) >= SLOTS_MAX:
@@ -312,7 +312,7 @@ def _check_addition_allowed(membership: Membership, slot: int) -> TrilithError |
     return None
 
 
-def _check_removal_allowed(
+def _check_member_removal_allowed(
     membership: Membership, change: ReplaceVoter | RemoveSlot, progress: LeaderProgress
 ) -> TrilithError | None:
     slot, assignment = change.slot, membership.assignments[change.slot]

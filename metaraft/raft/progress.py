@@ -72,11 +72,11 @@ class FollowerProgress:
         self.match = 0
         self.confirmed = 0
         self.responded_at = -math.inf
-        self._become_probing(last_index + 1)
+        self._start_probing_for_log_match(last_index + 1)
 
     def handle_reconnect(self, last_index: int) -> None:
         """Start probing the follower again after a reconnect, because the appends that were in flight are lost."""
-        self._become_probing(self.match + 1 if self.match else last_index + 1)
+        self._start_probing_for_log_match(self.match + 1 if self.match else last_index + 1)
 
     @property
     def is_idle(self) -> bool:
@@ -125,7 +125,7 @@ class FollowerProgress:
             self.next = max(self.next, self.match + 1)
             self.probing = False
         elif sent.prev > self.match:
-            self._become_probing(self._find_probe_index(sent, answer, log) + 1)
+            self._start_probing_for_log_match(self._find_probe_index(sent, answer, log) + 1)
             self.send_now = not self.needs_snapshot(log)  # a follower that needs a snapshot cannot be sent any entries
         return True
 
@@ -139,7 +139,7 @@ class FollowerProgress:
             found = min(answer.index, log.first_index - 1)
         return max(self.match, min(found, sent.prev - 1))
 
-    def _become_probing(self, next_index: int) -> None:
+    def _start_probing_for_log_match(self, next_index: int) -> None:
         self.next = next_index
         self.probing = True
         self.send_now = True

@@ -15,7 +15,7 @@ from cluster.errors import Corrupt
 from cluster.limits import KIB
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, Read, Record, RecordKind, SegmentHeader, decode_header
 from metaraft.journal.segments import list_segment_sequences, segment_path
-from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
+from metaraft.raft.history import Landmark, fingerprint_log_entry, histories_conflict
 from metaraft.raft.log import Entry
 
 _BLOCK_BYTES = 4 * KIB
@@ -80,7 +80,7 @@ class EntrySpan:
         raise Corrupt("JournalRot", f"log entry {last} has disappeared from {self.file.path}")
 
 
-class SpanPiece(NamedTuple):
+class EntrySpanPart(NamedTuple):
     """A part of an `EntrySpan`: its entries from index `first` to `last`."""
 
     span: EntrySpan
@@ -172,14 +172,14 @@ class ScannedLog:
         errors as `EntrySpan.entries`.
         """
         at = committed or max((one.end for one in self.spans), default=LogPosition())
-        found, starts = list[Landmark](), dict[int, SpanPiece]()
+        found, starts = list[Landmark](), dict[int, EntrySpanPart]()
         for one in reversed(self.spans):
             if one.contains(at):
                 found.append(Landmark(at.entry, at.term))
                 # Two entries, because the first entry of a term has no data.
-                starts[at.term] = SpanPiece(one, one.first, min(one.first + 1, at.entry))
+                starts[at.term] = EntrySpanPart(one, one.first, min(one.first + 1, at.entry))
                 at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
-        return found + [landmark_for_entry(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
+        return found + [fingerprint_log_entry(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
 
     def conflicts_with(self, other: "ScannedLog") -> bool:
         """Return whether this log has different data than `other` for the last shared entry of any term.
@@ -196,30 +196,32 @@ class ScannedLog:
         )
 
 
-class HistoryEvidence(NamedTuple):
+class RaftHistoryEvidence(NamedTuple):
     """What is known about the Raft history of a member, a mirror or a backup: fingerprints of some committed entries,
     and its log."""
 
     committed: Sequence[Landmark]
     log: ScannedLog
 
-    def conflicts_with(self, other: "HistoryEvidence") -> bool:
+    def conflicts_with(self, other: "RaftHistoryEvidence") -> bool:
         """Return whether the two histories conflict, so that one is from a fork. Raises the errors of
         `EntrySpan.entries`."""
         if histories_conflict(self.committed, other.committed) or self.log.conflicts_with(other.log):
             return True
         return self._has_conflicting_data(other) or other._has_conflicting_data(self)
 
-    def _has_conflicting_data(self, other: "HistoryEvidence") -> bool:
+    def _has_conflicting_data(self, other: "RaftHistoryEvidence") -> bool:
         """Return whether this log has an entry with the same index and term as one of `other`'s committed entries, but
         with different data."""
         for one in sorted((one for one in other.committed if one.digest), reverse=True):
             for span in (each for each in self.log.spans if each.contains(LogPosition(one.term, one.entry))):
-                return histories_conflict([one, *map(landmark_for_entry, span.entries(one.entry, one.entry))])
+                return histories_conflict([one, *map(fingerprint_log_entry, span.entries(one.entry, one.entry))])
         return False
 
 
-def join_spans(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition) -> list[SpanPiece] | None:
+def join_spans_into_continuous_log(
+    spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition
+) -> list[EntrySpanPart] | None:
     """Return the pieces of `spans` that form a continuous log from `start` to `end`, or None if entries are missing.
 
     Does no I/O.
@@ -233,7 +235,7 @@ def join_spans(spans: Sequence[EntrySpan], start: LogPosition, end: LogPosition)
         term = span.term if first > span.first else _term_before(span, spans, start)
         if term is None:
             return None
-        pieces.append(SpanPiece(span, first, at.entry))
+        pieces.append(EntrySpanPart(span, first, at.entry))
         at = LogPosition(term, first - 1)
     # Term 0 matches any term, because databases of the first release did not store it.
     return pieces[::-1] if start in (at, (0, at.entry)) else None

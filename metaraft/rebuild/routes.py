@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from metaraft.raft.log import Entry
-from metaraft.rebuild.logs import EntrySpan, LogPosition, SpanPiece, join_spans
+from metaraft.rebuild.logs import EntrySpan, EntrySpanPart, LogPosition, join_spans_into_continuous_log
 from metaraft.rows.lmdb import iter_verified_rows, open_environment, translate_lmdb_errors
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
@@ -20,12 +20,12 @@ from metaraft.storage.database import Store
 _ROWS_PER_TRANSACTION, _ENTRIES_PER_TRANSACTION = 20_000, 256  # per transaction; an entry has at most about 1 MiB
 
 
-class ReplayRoute(NamedTuple):
+class ReplayableLogRange(NamedTuple):
     """A continuous sequence of log entries from the position `start` to `end`. A route with a higher `rank` is
     better."""
 
     start: LogPosition
-    pieces: Sequence[SpanPiece]
+    pieces: Sequence[EntrySpanPart]
     end: LogPosition
 
     @property
@@ -41,16 +41,16 @@ class ReplayRoute(NamedTuple):
             yield from span.entries(first, last)
 
 
-def find_longest_route(spans: Sequence[EntrySpan], start: LogPosition) -> ReplayRoute:
+def find_longest_replayable_range(spans: Sequence[EntrySpan], start: LogPosition) -> ReplayableLogRange:
     """Return the longest continuous sequence of log entries that `spans` provide after the position `start`. Does no
     I/O.
 
     Damage before `start` does not matter.
     """
     for end in sorted({one.end for one in spans if one.end > start}, reverse=True):
-        if (pieces := join_spans(spans, start, end)) is not None:
-            return ReplayRoute(start, pieces, end)
-    return ReplayRoute(start, (), start)
+        if (pieces := join_spans_into_continuous_log(spans, start, end)) is not None:
+            return ReplayableLogRange(start, pieces, end)
+    return ReplayableLogRange(start, (), start)
 
 
 def copy_rows(file: Path, folder: Path, map_bytes: int | None) -> None:

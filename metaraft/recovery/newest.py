@@ -16,11 +16,16 @@ from blake3 import blake3
 
 from cluster.errors import Corrupt
 from cluster.limits import MAP_BYTES_MIN, MIB, Limits
-from metaraft.backup.backup_file import Manifest, encode_setup, finalize_backup_file
+from metaraft.backup.backup_file import Manifest, encode_host_settings_section, finalize_backup_file
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX
 from metaraft.rebuild.logs import EntrySpan, LogPosition
-from metaraft.rebuild.routes import ReplayRoute, apply_entries_in_batches, copy_rows, find_longest_route
+from metaraft.rebuild.routes import (
+    ReplayableLogRange,
+    apply_entries_in_batches,
+    copy_rows,
+    find_longest_replayable_range,
+)
 from metaraft.recovery.sources import MetadataSource, run_catching_damage
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
@@ -36,7 +41,7 @@ def rebuild_from_sources(sources: Sequence[MetadataSource], setup: bytes, file: 
     """
     work = file.with_name(f"{file.name}.store")
     routes = [
-        (one, find_longest_route(consistent_log_spans(sources, one), one.start))
+        (one, find_longest_replayable_range(consistent_log_spans(sources, one), one.start))
         for one in sources
         if one.start is not None
     ]
@@ -77,7 +82,7 @@ def consistent_log_spans(sources: Sequence[MetadataSource], preferred: MetadataS
     return [span for log in logs for span in log.spans]
 
 
-def entries_without_membership_changes(route: ReplayRoute) -> Iterator[Entry]:
+def entries_without_membership_changes(route: ReplayableLogRange) -> Iterator[Entry]:
     """Yield the log entries of `route`. Membership changes are replaced by empty entries, because the recovered cluster
     has its own members."""
     return (
@@ -85,13 +90,15 @@ def entries_without_membership_changes(route: ReplayRoute) -> Iterator[Entry]:
     )
 
 
-def seal_backup(file: Path, size: int, cluster_id: str, reached: LogPosition, set_hash: str, setup: bytes) -> Manifest:
+def convert_database_to_backup_file(
+    file: Path, size: int, cluster_id: str, reached: LogPosition, set_hash: str, setup: bytes
+) -> Manifest:
     """Turn the closed database in the first `size` bytes of a file into a backup file, and return its manifest. Errors
     of `finalize_backup_file` are passed on."""
     os.truncate(file, size)
     hasher = blake3()
     with file.open("a+b") as target:
-        target.write(encode_setup(setup))
+        target.write(encode_host_settings_section(setup))
         target.seek(0)
         while piece := target.read(MIB):
             hasher.update(piece)
@@ -103,11 +110,13 @@ def _drop_unreadable_entries(sources: Sequence[MetadataSource]) -> int:
     return sum(one.drop_unreadable_entries() for one in sources)
 
 
-def _replay_into_backup(source: MetadataSource, route: ReplayRoute, setup: bytes, work: Path) -> Manifest:
+def _replay_into_backup(source: MetadataSource, route: ReplayableLogRange, setup: bytes, work: Path) -> Manifest:
     limits = Limits(map_bytes=max(MAP_BYTES_MIN, 2 * source.database.stat().st_size))
     copy_rows(source.database, work, limits.map_bytes)
     with closing(Store.open(work, cluster_id=source.cluster_id, limits=limits)) as store:
         apply_entries_in_batches(store, entries_without_membership_changes(route))
         facts = store.summarize()
     reached = route.end if route.pieces else route.start
-    return seal_backup(work / DATA_FILE, facts.used_bytes, source.cluster_id, reached, facts.set_hash, setup)
+    return convert_database_to_backup_file(
+        work / DATA_FILE, facts.used_bytes, source.cluster_id, reached, facts.set_hash, setup
+    )

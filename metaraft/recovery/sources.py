@@ -30,15 +30,21 @@ from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, decode_change, is_command_batch
 from metaraft.rebuild.isolation import run_in_child_process
-from metaraft.rebuild.logs import HistoryEvidence, LogPosition, ScannedLog, SegmentFile, join_spans
-from metaraft.rebuild.routes import find_longest_route
+from metaraft.rebuild.logs import (
+    LogPosition,
+    RaftHistoryEvidence,
+    ScannedLog,
+    SegmentFile,
+    join_spans_into_continuous_log,
+)
+from metaraft.rebuild.routes import find_longest_replayable_range
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, open_file_read_only, translate_lmdb_errors
 from metaraft.rows.lookups import all_disks, read_cluster_state
 from metaraft.rows.schema import Space, space_key
 from metaraft.snapshot.install import MARKER_FILE, fetched_snapshot_path
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.state.machine import UnknownMeaning, read_membership
-from metaraft.storage.inspect import read_database_identity, read_landmarks_with_applied, verify_all_rows
+from metaraft.storage.inspect import read_database_identity, read_fingerprints_including_last_applied, verify_all_rows
 from metaraft.storage.quarantine import raise_if_quarantined
 
 _BACKGROUND_COMMANDS = (
@@ -123,7 +129,7 @@ class MetadataSource:
         return (
             self.entries(start)
             if self.damage
-            else self._stop_at_damage(find_longest_route(self.log.spans, start).entries())
+            else self._stop_at_damage(find_longest_replayable_range(self.log.spans, start).entries())
         )
 
     def has_forked_from(self, other: "MetadataSource") -> bool:
@@ -133,11 +139,11 @@ class MetadataSource:
             return self._log_history().conflicts_with(other._log_history())
         return False
 
-    def _log_history(self) -> HistoryEvidence:
+    def _log_history(self) -> RaftHistoryEvidence:
         """Return the source's log history, for detecting forks. A journal may end with entries that were never
         committed, whereas a mirror has only committed entries."""
         committed = None if self.mirror else self.start or LogPosition()
-        return HistoryEvidence([*self.landmarks, *self.log.landmarks(committed)], self.log)
+        return RaftHistoryEvidence([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
     def drop_unreadable_entries(self) -> bool:
         """Drop the log entries that cannot be read again, as on a failing drive. Returns whether any were dropped."""
@@ -164,7 +170,9 @@ class MetadataSource:
                 number, names = number + len(found), [*names, *found][:_NAMES_MAX]
         first = min((LogPosition(one.term, one.first) for one in self.log.spans), default=self.end)
         return ChangeSummary(
-            number, names, first <= position or join_spans(self.log.spans, position, self.end) is not None
+            number,
+            names,
+            first <= position or join_spans_into_continuous_log(self.log.spans, position, self.end) is not None,
         )
 
 
@@ -257,7 +265,10 @@ def _read_journal(source: MetadataSource) -> None:
     if source.owner is None:
         raise Corrupt("JournalRot", f"{folder} has no valid journal")
     last = replay_segments(disk, folder, source.owner, skim=True).index.next_index - 1
-    if source.start is not None and (reached := find_longest_route(source.log.spans, source.start).end.entry) < last:
+    if (
+        source.start is not None
+        and (reached := find_longest_replayable_range(source.log.spans, source.start).end.entry) < last
+    ):
         raise Corrupt("JournalRot", f"the journal in {folder} has an invalid record or a gap after log entry {reached}")
 
 
@@ -290,7 +301,7 @@ def _read_database(source: MetadataSource) -> _DatabaseSummary:
             read_cluster_state(rows).state_time_ms,
             frozenset(disk.disk_id.hex() for disk in all_disks(rows)),
             read_membership(rows) or NO_MEMBERS,
-            read_landmarks_with_applied(rows, stored),
+            read_fingerprints_including_last_applied(rows, stored),
         )
 
 

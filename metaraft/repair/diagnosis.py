@@ -29,7 +29,12 @@ from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
 from metaraft.rows.lmdb import LmdbReader, tree_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
-from metaraft.storage.inspect import FORMAT_KEY, check_cluster, read_landmarks_with_applied, verify_all_rows
+from metaraft.storage.inspect import (
+    FORMAT_KEY,
+    check_cluster,
+    read_fingerprints_including_last_applied,
+    verify_all_rows,
+)
 from metaraft.storage.stamp import SMALL_DATABASE_BYTES_MAX, Stamp, database_file_path, hash_small_database, read_stamp
 
 NON_DAMAGE_ERRNOS = (errno.EACCES, errno.EPERM, errno.ENODEV, errno.EMFILE, errno.ENFILE, errno.EAGAIN)
@@ -72,7 +77,7 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
     file, stamp = database_file_path(folder), read_stamp(folder)
     found = DatabaseDiagnosis(None, is_copy=stamp.stop is None and stamp.was_database_replaced(folder))
     try:
-        landmarks = read_database_landmarks(file, cluster_id)
+        landmarks = read_database_entry_fingerprints(file, cluster_id)
         found = replace(found, applied=LogPosition(landmarks[-1].term, landmarks[-1].entry), landmarks=landmarks)
         return run_in_child_process(partial(_verify_database, found, folder, stamp, bytes_max), DatabaseDiagnosis)
     except Corrupt as error:
@@ -83,23 +88,23 @@ def examine_database(folder: Path, cluster_id: str, *, bytes_max: float | None =
         return replace(found, damage=str(error))
 
 
-def read_database_landmarks(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
+def read_database_entry_fingerprints(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
     """Read a database's landmarks (fingerprints of log entries) in a child process. The last is for the last applied
     entry.
 
     Raises Refused (WrongStore) for another cluster's database, Corrupt if the file is damaged, Unavailable if no
     process can be started, and OSError if the drive fails.
     """
-    return run_in_child_process(partial(_read_landmarks_in_process, file, cluster_id), tuple[Landmark, ...])
+    return run_in_child_process(partial(_read_fingerprints_in_process, file, cluster_id), tuple[Landmark, ...])
 
 
-def _read_landmarks_in_process(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
+def _read_fingerprints_in_process(file: Path, cluster_id: str) -> tuple[Landmark, ...]:
     if not file.stat().st_size:
         raise Corrupt("StoreRot", f"the database {file} is empty")
     with open_snapshot(file) as txn:
         if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
             raise Corrupt("StoreRot", f"the database {file} is missing the row that records its format")
-        return read_landmarks_with_applied(rows, check_cluster(rows, file.parent, cluster_id))
+        return read_fingerprints_including_last_applied(rows, check_cluster(rows, file.parent, cluster_id))
 
 
 def _verify_database(found: DatabaseDiagnosis, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseDiagnosis:

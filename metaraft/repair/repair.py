@@ -18,9 +18,9 @@ from cluster.errors import Corrupt
 from cluster.log import get_logger
 from metaraft.protocol.addresses import local_member_slots
 from metaraft.protocol.messages import Mended
-from metaraft.raft.history import find_minority_copies
-from metaraft.rebuild.logs import HistoryEvidence, LogPosition, ScannedLog, join_spans
-from metaraft.rebuild.routes import ReplayRoute
+from metaraft.raft.history import find_copies_with_minority_history
+from metaraft.rebuild.logs import LogPosition, RaftHistoryEvidence, ScannedLog, join_spans_into_continuous_log
+from metaraft.rebuild.routes import ReplayableLogRange
 from metaraft.repair.diagnosis import DatabaseDiagnosis, JournalDiagnosis
 from metaraft.repair.install import DRAFT_FOLDER, create_rebuilt_journal, install_rebuilt_files
 from metaraft.repair.surviving_files import (
@@ -64,10 +64,14 @@ def repair_members(
         if _is_acceptable_candidate(one, surviving, members, is_copy=is_copy)
     ]
     if only_extends:
-        found = [one for one in found if join_spans(surviving.spans, first.journal.end or one.route.end, one.route.end)]
+        found = [
+            one
+            for one in found
+            if join_spans_into_continuous_log(surviving.spans, first.journal.end or one.route.end, one.route.end)
+        ]
         if not found:
             return
-    with _create_draft_folders(members, cause):
+    with _create_rebuild_work_folders(members, cause):
         best, built = _build_first_usable_candidate(surviving, found, first.folder, cause)
         route, assigned = best.route, built.membership.assignments
         local_voters = built.membership.voters & {one.node.slot for one in members}
@@ -108,9 +112,9 @@ def rewrite_database(config: Config, member: ExaminedMember, cause: str) -> None
     start = member.database.applied or LogPosition()
     own = RebuildCandidate(
         SourceDatabase("the rows of its database", start, database_file_path(member.folder)),
-        ReplayRoute(start, (), start),
+        ReplayableLogRange(start, (), start),
     )
-    with _create_draft_folders([member], cause):
+    with _create_rebuild_work_folders([member], cause):
         _build_first_usable_candidate(SurvivingFiles(config), [own], member.folder, cause)
         _install_repair(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
 
@@ -125,7 +129,9 @@ def _collect_surviving_files(
     traces = {
         one.node.slot: _collect_history_evidence(config, one, names[one.node.slot], is_lone=is_lone) for one in members
     }
-    forks, is_decided = find_minority_copies([*traces], lambda one, other: traces[one].conflicts_with(traces[other]))
+    forks, is_decided = find_copies_with_minority_history(
+        [*traces], lambda one, other: traces[one].conflicts_with(traces[other])
+    )
     if not is_decided:
         raise conflicting_histories_error([traces[slot] for slot in forks])
     members = [one for one in members if one.node.slot not in forks]
@@ -143,12 +149,14 @@ def _collect_surviving_files(
     return surviving, members
 
 
-def _collect_history_evidence(config: Config, member: ExaminedMember, name: str, *, is_lone: bool) -> HistoryEvidence:
+def _collect_history_evidence(
+    config: Config, member: ExaminedMember, name: str, *, is_lone: bool
+) -> RaftHistoryEvidence:
     """Collect the evidence of a member's history. For a cluster's only member, all entries in its journal count as
     committed."""
     (log := ScannedLog(name.format("journal"), config.cluster_id)).scan_journal(member.folder / "journal")
     committed = None if is_lone and not member.journal.damage else member.database.applied or LogPosition()
-    return HistoryEvidence([*member.database.landmarks, *log.landmarks(committed)], log)
+    return RaftHistoryEvidence([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
 def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> int:
@@ -160,7 +168,9 @@ def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members:
     return max([end.entry, *known]) - end.entry
 
 
-def _is_proven_complete(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> bool:
+def _is_proven_to_lack_no_writes(
+    end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]
+) -> bool:
     """Return whether the surviving files prove that no write after the log position `end` was acknowledged. For a
     copied folder, only writes from before the copying began count."""
     if len(members) > 1 or members[0].database.is_copy:
@@ -176,21 +186,21 @@ def _is_acceptable_candidate(
     is_newest = not _count_missing_entries(route.end, surviving, members)
     # Replay from an empty database; risky, as a restored cluster's log lacks its initial rows.
     if database.file is None:
-        return (is_newest and _is_proven_complete(route.end, surviving, members)) or (
+        return (is_newest and _is_proven_to_lack_no_writes(route.end, surviving, members)) or (
             is_copy and route.end.entry > ORIGIN_INDEX
         )
     return is_newest or is_copy or not database.is_mirror
 
 
 def _describe_missing_changes(
-    route: ReplayRoute, built: RebuiltDatabase, surviving: SurvivingFiles, members: Sequence[ExaminedMember]
+    route: ReplayableLogRange, built: RebuiltDatabase, surviving: SurvivingFiles, members: Sequence[ExaminedMember]
 ) -> str:
     """Return a sentence about the changes that the rebuilt state lacks or may lack. It is empty if none can be
     missing."""
     last = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(built.state_time_ms / 1000))
     if lacking := _count_missing_entries(route.end, surviving, members):
         return f"it has the changes up to {last}, but at least {lacking:,} of the later log entries are lost"
-    if not _is_proven_complete(route.end, surviving, members):
+    if not _is_proven_to_lack_no_writes(route.end, surviving, members):
         return f"it has the changes up to {last}, but later changes may have been lost"
     return ""
 
@@ -199,7 +209,7 @@ def _is_journal_intact(journal: JournalDiagnosis, surviving: SurvivingFiles, slo
     """Return whether a journal ends at `end` and all its entries are valid. If such a journal is kept, the mirror needs
     no new full copy."""
     first = LogPosition(0, journal.first_index)
-    return journal.end == end and join_spans(surviving.journals[slot].spans, first, end) is not None
+    return journal.end == end and join_spans_into_continuous_log(surviving.journals[slot].spans, first, end) is not None
 
 
 def _build_first_usable_candidate(
@@ -214,7 +224,7 @@ def _build_first_usable_candidate(
 
 
 @contextmanager
-def _create_draft_folders(members: Sequence[ExaminedMember], cause: str) -> Iterator[None]:
+def _create_rebuild_work_folders(members: Sequence[ExaminedMember], cause: str) -> Iterator[None]:
     _log.warning("mending", reason=cause)
     try:
         for one in members:

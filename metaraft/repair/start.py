@@ -89,7 +89,7 @@ def repair_files_before_start(config: Config, node: MemberConfig) -> Iterator[No
                 _acquire_host_lock(config, folder, held)
             # These errors are suppressed because the member reports them itself when it opens its files.
             with suppress(Refused, BlockingIOError), _ignore_non_damage_errors(), _lock_member_files(folder):
-                (_repair_single_member if is_alone else _check_member_with_peers)(config, node, folder)
+                (_repair_single_member if is_alone else _check_database_of_one_of_several_members)(config, node, folder)
         yield
 
 
@@ -152,7 +152,7 @@ def _find_newest_mirror_position(config: Config) -> LogPosition:
     return LogPosition()
 
 
-def _check_member_with_peers(config: Config, node: MemberConfig, folder: Path) -> None:
+def _check_database_of_one_of_several_members(config: Config, node: MemberConfig, folder: Path) -> None:
     if is_quarantined(folder / "store") or (folder / MARKER_FILE).exists():
         return
     database = examine_database(folder, config.cluster_id)

@@ -19,12 +19,17 @@ from cluster.local.hosts import local_nodes_only
 from metaraft.backup.backup_file import read_manifest
 from metaraft.mirror.drive import DRIVE_TIMEOUT_S, error_message
 from metaraft.mirror.reader import Mirror
-from metaraft.raft.history import find_minority_copies
+from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.raft.membership import Membership
 from metaraft.rebuild.isolation import run_in_child_process
-from metaraft.rebuild.logs import EntrySpan, HistoryEvidence, LogPosition, ScannedLog, SegmentFile
-from metaraft.rebuild.routes import ReplayRoute, apply_entries_in_batches, copy_rows, find_longest_route
-from metaraft.repair.diagnosis import NON_DAMAGE_ERRNOS, list_usable_mirrors, read_database_landmarks
+from metaraft.rebuild.logs import EntrySpan, LogPosition, RaftHistoryEvidence, ScannedLog, SegmentFile
+from metaraft.rebuild.routes import (
+    ReplayableLogRange,
+    apply_entries_in_batches,
+    copy_rows,
+    find_longest_replayable_range,
+)
+from metaraft.repair.diagnosis import NON_DAMAGE_ERRNOS, list_usable_mirrors, read_database_entry_fingerprints
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership
 
@@ -47,7 +52,7 @@ class RebuildCandidate(NamedTuple):
     """One way to rebuild the metadata: a database, and the longest run of log entries that can be applied to it."""
 
     database: SourceDatabase
-    route: ReplayRoute
+    route: ReplayableLogRange
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -86,13 +91,13 @@ class SurvivingFiles:
         """The highest Raft term that appears in any of the files."""
         return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
 
-    def add_mirrors(self, members: Sequence[HistoryEvidence]) -> None:
+    def add_mirrors(self, members: Sequence[RaftHistoryEvidence]) -> None:
         """Add the mirrors on all responding drives, except those whose history conflicts with the members or most
         mirrors.
 
         Raises Corrupt (NotMended) if conflicting histories are tied.
         """
-        found: list[tuple[Mirror, HistoryEvidence]] = []
+        found: list[tuple[Mirror, RaftHistoryEvidence]] = []
         for disk in local_nodes_only(self.config).chunkd:
             with suppress(TrilithError):
                 if run_in_child_process(partial(self._count_mirrors, disk), int, DRIVE_TIMEOUT_S):
@@ -101,7 +106,7 @@ class SurvivingFiles:
                         for one in list_usable_mirrors(self.config, disk)
                         if (trace := self._read_mirror_history(one, members))
                     ]
-        forks, is_decided = find_minority_copies(found, lambda one, other: one[1].conflicts_with(other[1]))
+        forks, is_decided = find_copies_with_minority_history(found, lambda one, other: one[1].conflicts_with(other[1]))
         if not is_decided:
             raise conflicting_histories_error([trace for _, trace in forks])
         for mirror, trace in found:
@@ -111,15 +116,17 @@ class SurvivingFiles:
     def _count_mirrors(self, disk: ChunkdConfig) -> int:
         return len(list_usable_mirrors(self.config, disk))
 
-    def _read_mirror_history(self, mirror: Mirror, members: Sequence[HistoryEvidence]) -> HistoryEvidence | None:
+    def _read_mirror_history(
+        self, mirror: Mirror, members: Sequence[RaftHistoryEvidence]
+    ) -> RaftHistoryEvidence | None:
         log = ScannedLog(f"the mirror in {mirror.folder.parents[1].resolve()}", mirror.cluster_id)
         try:
             log.scan_segment(SegmentFile(*mirror.locate_log()))
             landmarks = log.landmarks()
             # The mirror's log entries are useful even if its database copy is damaged.
             with suppress(TrilithError, OSError):
-                landmarks += read_database_landmarks(mirror.base_file, mirror.cluster_id)
-            if any(map((trace := HistoryEvidence(landmarks, log)).conflicts_with, members)):
+                landmarks += read_database_entry_fingerprints(mirror.base_file, mirror.cluster_id)
+            if any(map((trace := RaftHistoryEvidence(landmarks, log)).conflicts_with, members)):
                 raise Corrupt("MirrorDamaged", "its history conflicts with the journal")
         except (TrilithError, OSError) as error:
             self.faults.append(f"{log.source}: {error_message(error)}")
@@ -138,7 +145,7 @@ class SurvivingFiles:
 
     def list_rebuild_candidates(self) -> list[RebuildCandidate]:
         """Return a way to rebuild the metadata for each surviving database, best first."""
-        found = (RebuildCandidate(one, find_longest_route(self.spans, one.start)) for one in self.databases)
+        found = (RebuildCandidate(one, find_longest_replayable_range(self.spans, one.start)) for one in self.databases)
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
     def build_database(self, candidate: RebuildCandidate, store: Path) -> RebuiltDatabase | None:
@@ -159,7 +166,7 @@ class SurvivingFiles:
             return None
 
 
-def conflicting_histories_error(traces: Sequence[HistoryEvidence]) -> Corrupt:
+def conflicting_histories_error(traces: Sequence[RaftHistoryEvidence]) -> Corrupt:
     """Build the error for sources with conflicting histories when no history has more sources than the others."""
     names = " and ".join(one.log.source for one in traces)
     return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")

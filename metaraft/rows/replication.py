@@ -111,7 +111,7 @@ def oldest_backlog_entry_ms(rows: Reader, space: int, link: int) -> int | None:
     return None if row is None else int.from_bytes(row[0][len(start) :][:8])
 
 
-def is_awaiting_scan(link: Link, versions: bytes) -> bool:
+def is_awaiting_existing_versions_scan(link: Link, versions: bytes) -> bool:
     """Return whether the scan for existing versions to replicate has not yet passed an object. `versions` is the
     object's `versions_prefix`."""
     return link.scan is not None and link.scan < prefix_range_end(versions)

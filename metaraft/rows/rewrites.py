@@ -60,7 +60,7 @@ def find_rewrite_progress(rows: Reader, bucket: Bucket) -> RewriteProgress | Non
     return None if row is None else decode_progress(row)
 
 
-def iter_part_heads(rows: Reader, space: int, body: Body) -> Iterator[Part | PartHead]:
+def iter_parts_metadata(rows: Reader, space: int, body: Body) -> Iterator[Part | PartHead]:
     """Yield the parts of an object's body in order. For a multipart upload, yield only each part's size, ETag and
     checksums (`PartHead`), without reading the chunk references."""
     if isinstance(body, Parts):

@@ -50,7 +50,7 @@ def candidate_revisions(rows: Reader, versions: bytes, which: VersionSelector) -
             start = row[0] + b"\x00"
 
 
-def revision_of_deleted_marker_version(rows: Reader, bucket: Bucket, versions: bytes, version_id: str) -> int:
+def listing_resume_revision(rows: Reader, bucket: Bucket, versions: bytes, version_id: str) -> int:
     """Return the revision after which a listing continues if the version in its marker has been deleted.
 
     If the version id does not reveal the revision, the listing starts at the key's newest version. Listing some

@@ -98,11 +98,11 @@ class Compaction:
         store, before = self._store, self._store.used_bytes
         try:
             with self._copier.begin_copy("a compaction") as progress:
-                await in_thread(self._create_file)
+                await in_thread(self._create_empty_copy_file)
                 snapshot = await progress.write_to_file(file := self._work_folder / DATA_FILE, hashes=False)
                 await verify_snapshot_in_thread(file, snapshot, progress.begin_step("check", snapshot.size))
                 self._copy = copy = await in_thread(self._open_copy)
-                await self._catch_up_until_close(copy)
+                await self._apply_log_until_nearly_current(copy)
                 async with self.lock, applier.paused():
                     await self._apply_missing_entries(copy)
                     async with self._direct.readers_disconnected():
@@ -131,7 +131,7 @@ class Compaction:
         store = self._store
         return store.used_bytes - store.tree_bytes > max(store.tree_bytes, self._config.limits.preallocate_bytes)
 
-    def _create_file(self) -> None:
+    def _create_empty_copy_file(self) -> None:
         require_free_space(self._file.parent, self._store.tree_bytes + self._config.limits.preallocate_bytes)
         self._work_folder.mkdir(0o700)
         sync_directory(self._file.parent)
@@ -143,7 +143,7 @@ class Compaction:
             self._work_folder, cluster_id=config.cluster_id, limits=config.limits, initial_membership=first
         )
 
-    async def _catch_up_until_close(self, copy: Store) -> None:
+    async def _apply_log_until_nearly_current(self, copy: Store) -> None:
         """Apply the log to the copy until it lags by only a few entries.
 
         Raises Unavailable (Overloaded) if the copy cannot catch up.

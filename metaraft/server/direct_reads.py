@@ -74,7 +74,7 @@ class DirectReads:
         with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack it
             self._notice = SharedMemory(NOTICE_BYTES)
 
-    def publish_notice(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
+    def publish_raft_state(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
         """Write the member's current Raft state to shared memory (the "notice"), where direct readers on this host see
         it.
 
@@ -89,16 +89,16 @@ class DirectReads:
             status, applied, unapplied_keys, now, offered=offered, is_large=self._store.pages.is_large
         )
 
-    def send_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
+    def send_raft_state(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with this member's Raft state, which lets the caller check that the database on its own host is
         current.
 
         Raises Refused if the caller is a chunk daemon (NotAClient) or the request is malformed (BadRequest).
         """
         self._callers.refuse_chunk_daemons(request)
-        reply.ok(self._encode_notice(ready_loop, request.decode_body(_decode_index)))
+        reply.ok(self._encode_raft_state(ready_loop, request.decode_body(_decode_index)))
 
-    def answer_queries_with_notice(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
+    def answer_queries_with_raft_state(self, ready_loop: ReadyLoop, request: Request, reply: Reply) -> None:
         """Respond with this member's Raft state and, if it is the leader, with the results of the queries that finish
         quickly.
 
@@ -107,7 +107,7 @@ class DirectReads:
         """
         self._callers.refuse_chunk_daemons(request)
         queries = request.decode_body(_decode_queries)
-        notice = self._encode_notice(ready_loop, ready_loop.applier.applied)
+        notice = self._encode_raft_state(ready_loop, ready_loop.applier.applied)
         answers: list[Answer] = []
         bytes_left, stop = self._answer_bytes_max, time.perf_counter() + SERVE_TIME_SLICE_S
         with suppress(TrilithError, OSError, MayBlock):
@@ -123,7 +123,7 @@ class DirectReads:
     async def read_if_applied(self, request: Request) -> bytes:
         """Answer a query if this database has applied the requested index, otherwise return empty bytes.
 
-        See `metaraft.protocol.shared_reads`. Raises the same errors as `answer_queries_with_notice`.
+        See `metaraft.protocol.shared_reads`. Raises the same errors as `answer_queries_with_raft_state`.
         """
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decode_body(_decode_read_at)
@@ -138,7 +138,7 @@ class DirectReads:
         """Apply the entries up to the requested index without delay, and then answer the query, if there is one.
 
         `request_commit_index` requests the commit index from the leader. Raises Unavailable (NotDirect) if the member
-        does not catch up in time, and the same errors as `answer_queries_with_notice`.
+        does not catch up in time, and the same errors as `answer_queries_with_raft_state`.
         """
         self._callers.refuse_chunk_daemons(request)
         index, query = request.decode_body(_decode_read_at)
@@ -151,7 +151,7 @@ class DirectReads:
                 return query and encode((await self._store.read(self._store.run_query_with_reader, query))[:3])
         raise Unavailable("NotDirect", f"this member cannot serve a read at log index {index} right now")
 
-    def _encode_notice(self, ready_loop: ReadyLoop, applied: int) -> bytes:
+    def _encode_raft_state(self, ready_loop: ReadyLoop, applied: int) -> bytes:
         return self._writer.encode(
             ready_loop.status, applied, ready_loop.unapplied.keys_changed_after(applied), inf, offered=True
         )

@@ -16,7 +16,7 @@ from metaraft.protocol.envelope import Envelope
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
-class JournalReserve:
+class JournalSpaceReserve:
     def __init__(self, timings: Timings) -> None:
         self._quiet_s = 2 * timings.horizon_full_s + 60
         self._changes = -1

@@ -21,7 +21,7 @@ import msgspec
 import trio
 
 from cluster.config import Address, Config, MemberConfig
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, Unavailable
 from cluster.identity import NodeIdentity
@@ -32,7 +32,7 @@ from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Peer, Reply, Request, ResponseBatcher, Service
-from cluster.tasks import in_thread, move_on_after_running
+from cluster.tasks import in_thread, move_on_after_unfrozen_time
 from cluster.tracing.spans import open_exporter, with_tracing
 from cluster.volumes import volume_of
 from metaraft.backup.backup_stream import BackupServer
@@ -66,7 +66,7 @@ from metaraft.server.compaction import Compaction
 from metaraft.server.direct_reads import DirectReads
 from metaraft.server.drive_space import DriveSpace
 from metaraft.server.health_reports import HealthReports, is_from_current_incarnation
-from metaraft.server.journal_reserve import JournalReserve
+from metaraft.server.journal_reserve import JournalSpaceReserve
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.peer_histories import PeerHistories
 from metaraft.server.proposals import not_leader_error
@@ -108,7 +108,7 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _unless_not_leader(refusal: Unavailable | None) -> Unavailable | None:
+def _ignore_not_leader_error(refusal: Unavailable | None) -> Unavailable | None:
     """Return the refusal, or None if it is only a NotLeader error, after which the client simply retries."""
     return None if refusal is None or refusal.code == "NotLeader" else refusal
 
@@ -150,7 +150,7 @@ class Member:
         self._since_ms = wall_ms()
         self._callers = PeerAuthorizer(config)
         self._reports = HealthReports(node.slot, config.limits)
-        self._reserve = JournalReserve(config.timings)
+        self._reserve = JournalSpaceReserve(config.timings)
         self._leader_commit = 0
         self._slowdown = CopyThrottle()
         self._cut_at = 0.0
@@ -263,7 +263,7 @@ class Member:
             is_sending=lambda: any(channel.is_sending for channel in self._channels.values()),
             wall_ms=wall_ms,
             on_membership=self._membership_sync.update_connections,
-            publish=self._direct.publish_notice,
+            publish=self._direct.publish_raft_state,
             flush_responses=responses.flush,
         )
         snapshots = self._snapshots
@@ -288,8 +288,8 @@ class Member:
                     Method.READ: self._handle_read,
                     Method.INDEX: self._handle_read_index,
                     Method.HISTORY: self._handle_history,
-                    Method.NOTICE: partial(self._direct.send_notice, self.ready_loop),
-                    Method.FIND: partial(self._direct.answer_queries_with_notice, self.ready_loop),
+                    Method.NOTICE: partial(self._direct.send_raft_state, self.ready_loop),
+                    Method.FIND: partial(self._direct.answer_queries_with_raft_state, self.ready_loop),
                     **self._membership_sync.rpc_handlers(self.ready_loop),
                 },
                 one_way={
@@ -299,7 +299,7 @@ class Member:
                     Method.SEND_COMMIT: self._members_only_handler(
                         lambda slot, _: self.ready_loop.send_commit_index(slot)
                     ),
-                    Method.INTRODUCE: self._members_only_handler(self._membership_sync.handle_introduction),
+                    Method.INTRODUCE: self._members_only_handler(self._membership_sync.handle_address_announcement),
                 },
                 transfers={
                     Method.BACKUP: self._backups.handle_backup_request,
@@ -353,7 +353,7 @@ class Member:
     async def drain(self, seconds: float) -> None:
         """Stop accepting commands, wait up to `seconds` for the pending ones, and bring the mirror up to date."""
         self._draining = True
-        with move_on_after_running(seconds):
+        with move_on_after_unfrozen_time(seconds):
             await self.ready_loop.wait_until_commands_answered()
         await self.mirror.flush_for_shutdown()
 
@@ -380,7 +380,7 @@ class Member:
         if type(message) is not SlowSync:
             channel.post_nowait(Method.RAFT, body)
         elif self.store.level >= SLOW_SYNC_LEVEL:
-            channel.post_unless_sending(Method.RAFT, body)
+            channel.post_if_send_queue_empty(Method.RAFT, body)
 
     def _request_commit_index(self) -> None:
         if (channel := self._channels.get(self.ready_loop.status.leader or 0)) is not None:
@@ -420,7 +420,7 @@ class Member:
             self._retention.follow_leader(leader_status, trio.current_time())
             self._leader_commit, self._slowdown.factor = leader_status.commit, leader_status.slowdown
             self.ready_loop.clock.follow_leader(leader_status.state_time_ms, trio.current_time())
-            self._divergence.set_dispute(leader_status.dispute, slot)
+            self._divergence.set_checksum_mismatch(leader_status.dispute, slot)
             needed = self._node.slot in leader_status.need_snapshot and not self._build_health_report().room_used_up
             followers = leader_status.connected_snapshot_sources(
                 [other for other, channel in self._channels.items() if channel.connected]
@@ -435,7 +435,7 @@ class Member:
         self._evaluate_health(self._build_health_report())
         # Only voters' row checksums are compared. A learner's rows were copied from a voter, so they prove nothing.
         if slot in membership.voters and is_from_current_incarnation(membership, slot, report):
-            self._divergence.add_hash_points(slot, report.points, trio.current_time())
+            self._divergence.add_row_checksums(slot, report.points, trio.current_time())
 
     async def _run_maintenance(self) -> None:
         """Run the member's maintenance every second.
@@ -445,13 +445,13 @@ class Member:
         """
         while True:
             async with self.compaction.lock:
-                await in_thread(self._maintain_files)
+                await in_thread(self._preallocate_and_check_drive)
             self.compaction.maybe_start()
             if not self._has_quorum() or self._reports.growth_refusal is not None:
                 record_activity()
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._build_health_report()
             self._divergence.set_slots(status.membership.quorum_slots)
-            self._divergence.add_hash_points(self._node.slot, report.points, trio.current_time())
+            self._divergence.add_row_checksums(self._node.slot, report.points, trio.current_time())
             if ready_loop.is_leader:
                 ready_loop.maybe_promote_learner()
                 leader_status = encode(self._build_leader_status())
@@ -461,7 +461,7 @@ class Member:
                 self._channels[status.leader].post_nowait(Method.REPORT, encode(report))
             await self._histories.raise_if_fork(self._channels)
             self.store.acknowledged = max(self.store.acknowledged, self._retention.safe_cut)
-            if (difference := self._divergence.find_own_difference()) is not None:
+            if (difference := self._divergence.find_own_row_difference()) is not None:
                 if difference.certain:
                     quarantine(store_directory(self._config, self._node), difference.text)
                 raise StateDiverged(difference.text)
@@ -474,13 +474,13 @@ class Member:
 
     def _build_leader_status(self) -> LeaderUpdate:
         ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()
-        dispute = self._divergence.decide_dispute(now)
+        dispute = self._divergence.resolve_checksum_mismatch(now)
         lags = {
             slot: lag for slot, lag in ready_loop.replication_lag().items() if slot not in self._reports.paused_slots
         }
         self._retention.update_as_leader(status, lags, ready_loop.first_index, now)
-        is_fetched = not self._retention.hold_start_indexes.keys().isdisjoint(status.needs_snapshot)
-        self._slowdown.adjust_factor(
+        is_fetched = not self._retention.retention_start_by_slot.keys().isdisjoint(status.needs_snapshot)
+        self._slowdown.adjust_slowdown_factor(
             is_sending=is_fetched or bool(self.copier.copies) or self._reports.is_any_member_copying
         )
         return LeaderUpdate(
@@ -489,7 +489,7 @@ class Member:
             ready_loop.state_time_ms(),
             dispute,
             status.needs_snapshot,
-            self._retention.hold_start_indexes,
+            self._retention.retention_start_by_slot,
             self._retention.needed_from,
             # Offer no follower as a snapshot source while row checksums differ: wrong rows must not spread.
             () if dispute else self._reports.snapshot_sources(lags),
@@ -532,8 +532,8 @@ class Member:
         self.ready_loop.apply_health_decisions(reports)
         self.ready_loop.commits.is_space_low = own.short_of_space or reports.growth_refusal is not None
         for refused, allowed, refusal in (
-            ("growth_refused", "growth_allowed", _unless_not_leader(reports.growth_refusal)),
-            ("commands_refused", "commands_allowed", _unless_not_leader(reports.all_commands_refusal)),
+            ("growth_refused", "growth_allowed", _ignore_not_leader_error(reports.growth_refusal)),
+            ("commands_refused", "commands_allowed", _ignore_not_leader_error(reports.all_commands_refusal)),
             ("space_short", "space_enough", self._describe_space_shortage(own)),
         ):
             if bool(refusal) != self._refusals.get(refused, False):
@@ -565,7 +565,7 @@ class Member:
         message = f"the drive of {self._directory} is frozen or hangs: a write has been waiting for {waited_s:.0f} s"
         return Unavailable("DriveHangs", message)
 
-    def _maintain_files(self) -> None:
+    def _preallocate_and_check_drive(self) -> None:
         """Preallocate space, measure the free space, and release dead direct readers.
 
         Blocks; call it in a thread, because the disk may hang.
@@ -637,8 +637,9 @@ class Member:
         self._prefetching -= 1
         try:
             self._admit_command(request, reply)
-        except Exception as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
-            contain_error(error, "handler_failed", service=SERVICE, method=request.method)
+        # `log_or_reraise_connection_error` re-raises the errors that must propagate.
+        except Exception as error:  # noqa: BLE001
+            log_or_reraise_connection_error(error, "handler_failed", service=SERVICE, method=request.method)
             if reply.is_awaited:
                 reply.error(
                     OutcomeUnknown(
@@ -665,7 +666,7 @@ class Member:
             level_max = self._reports.level_max if self._callers.is_operator(request.peer) else None
             is_cold = self.store.pages.has_recent_faults
             self._admission = _AdmissionChecks(request.peer, ready_loop.clock.extrapolate(now), level_max, is_cold)
-            self._propose(request, self._slowdown.maybe_time_reply(reply, now), self._admission)
+            self._propose(request, self._slowdown.maybe_measure_reply_latency(reply, now), self._admission)
 
     def _propose(self, request: Request, reply: proposals.Reply, admission: _AdmissionChecks) -> None:
         if refusal := self._reserve.check_command(request.body):
@@ -705,7 +706,7 @@ class Member:
         await trio.lowlevel.checkpoint()
         status, reports, own = self.ready_loop.status, self._reports, self._build_health_report()
         refusal = (
-            _unless_not_leader(reports.growth_refusal)
+            _ignore_not_leader_error(reports.growth_refusal)
             if self.ready_loop.is_leader
             else reports.check_space(self._node.slot, own)
         )

@@ -126,7 +126,7 @@ class MembershipSync:
             if slot not in (self._node.slot, *self._removed):
                 self._channels.connect(slot, member.name, addresses[slot])
 
-    def handle_introduction(self, slot: int, body: bytes) -> None:
+    def handle_address_announcement(self, slot: int, body: bytes) -> None:
         """Handle an INTRODUCE message, in which another member announces its address.
 
         Raises Refused (BadAddress) if the address is invalid, and a decoding error if the body is malformed.
@@ -166,12 +166,12 @@ class MembershipSync:
                 self._announce_address()
             found = self.check_retired(applied)
             if found is None:
-                found = await self._check_retired_at_peer()
+                found = await self._ask_peer_if_replaced_or_removed()
             if found is not None:
                 raise found
             await sleep_while_idle(MEMBERSHIP_POLL_S)
 
-    async def _check_retired_at_peer(self) -> MemberRetired | None:
+    async def _ask_peer_if_replaced_or_removed(self) -> MemberRetired | None:
         connected = [
             one for slot, one in sorted(self._channels.by_slot.items()) if self._histories.has_matching_history(slot)
         ]

@@ -28,7 +28,7 @@ from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import History, Method, decode_history, encode
 from metaraft.raft.core import CoreStatus
-from metaraft.raft.history import Landmark, histories_conflict, landmark_for_entry
+from metaraft.raft.history import Landmark, fingerprint_log_entry, histories_conflict
 from metaraft.raft.messages import Message, PreVote, PreVoteResponse, RequestVote, VoteResponse
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
@@ -112,9 +112,11 @@ class PeerHistories:
             return False
         match message:
             case PreVote() | RequestVote():
-                return self._journal.last_index >= self._committed_entry and self._may_elect(self._slot, slot)
+                return self._journal.last_index >= self._committed_entry and self._may_support_candidate(
+                    self._slot, slot
+                )
             case PreVoteResponse(granted=True) | VoteResponse(granted=True):
-                return self._may_elect(slot, slot)
+                return self._may_support_candidate(slot, slot)
             case _:
                 return True
 
@@ -139,7 +141,7 @@ class PeerHistories:
 
         The next connection may reach a member with different data.
         """
-        self._set_admitted(slot, is_same=False)
+        self._set_peer_history_match(slot, is_same=False)
         if (connection := self._connections.pop(slot, None)) is not None:
             connection.cancel()
 
@@ -178,14 +180,14 @@ class PeerHistories:
             theirs = decode_history(body)
         except (TrilithError, *UNDECODABLE) as error:
             if isinstance(error, TrilithError) and error.code == "NoSuchMethod":
-                self._set_admitted(slot, is_same=True)
+                self._set_peer_history_match(slot, is_same=True)
             return
         # Discards the response if the connection has closed since it arrived.
         await trio.lowlevel.checkpoint_if_cancelled()
         self._record_comparison(
             slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with(theirs))
         )
-        self._set_admitted(slot, is_same=is_same, history=theirs)
+        self._set_peer_history_match(slot, is_same=is_same, history=theirs)
         # The peer's log starts after this member's log ends, so the peer may still be a fork.
         if not is_same or self._journal.last_index < theirs.first_entry:
             return
@@ -207,7 +209,7 @@ class PeerHistories:
             _log.error("other_history", reason=f"member {slot} has committed different changes than this member")
         self._contradicted_at[slot] = trio.current_time()
 
-    def _set_admitted(self, slot: int, *, is_same: bool, history: History | None = None) -> None:
+    def _set_peer_history_match(self, slot: int, *, is_same: bool, history: History | None = None) -> None:
         has_changed = is_same != (slot in self._admitted)
         self._admitted.pop(slot, None)
         if is_same:
@@ -218,23 +220,25 @@ class PeerHistories:
     def _own_history(self) -> History:
         journal, commit = self._journal, self._status().commit
         recent = range(commit, max(journal.first_index, commit - _EMPTY_ENTRIES_MAX), -1)
-        newest = next((one for one in map(self._landmark_at, recent) if one.digest), None)
+        newest = next((one for one in map(self._entry_fingerprint_at, recent) if one.digest), None)
         ends = [Landmark(at, journal.term_at(at) or 0) for at in (journal.first_index, commit) if at <= commit]
         committed = tuple(sorted([*self._store.landmarks, *ends, *filter(None, [newest])]))
-        end = self._landmark_at(journal.last_index)
+        end = self._entry_fingerprint_at(journal.last_index)
         return History(journal.incarnation, committed, end, self._store.acknowledged, self.forked_slots)
 
-    def _landmark_at(self, index: int) -> Landmark:
+    def _entry_fingerprint_at(self, index: int) -> Landmark:
         # An applied entry may be damaged, or may be compacted at this moment.
         with translate_disk_errors(), suppress(Corrupt, IndexError):
-            return landmark_for_entry(self._journal.entry(index))
+            return fingerprint_log_entry(self._journal.entry(index))
         return Landmark(index, self._journal.term_at(index) or 0)
 
     def _conflicts_with(self, theirs: History) -> bool:
         term_at, commit = self._journal.term_at, self._status().commit
         logged = [Landmark(one.entry, term_at(one.entry) or 0) for one in theirs.committed if one.entry <= commit]
         shared = [one for one in (*theirs.committed, theirs.end) if one.digest and term_at(one.entry) == one.term]
-        has_other_data = bool(shared) and histories_conflict([last := max(shared), self._landmark_at(last.entry)])
+        has_other_data = bool(shared) and histories_conflict(
+            [last := max(shared), self._entry_fingerprint_at(last.entry)]
+        )
         return has_other_data or histories_conflict(self._own_history().committed, logged, theirs.committed)
 
     # ---- elections
@@ -243,7 +247,8 @@ class PeerHistories:
         return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + COMPARE_TIMEOUT_S}
 
     def _needs_new_comparison(self) -> bool:
-        """Return whether the histories must be compared again, because `_may_elect` needs the peers' current state."""
+        """Return whether the histories must be compared again, because `_may_support_candidate` needs the peers'
+        current state."""
         starts = (one.first_entry for one in self._admitted.values() if one is not None)
         return (
             self.has_lost_entries
@@ -251,7 +256,7 @@ class PeerHistories:
             or max(starts, default=0) > self._journal.last_index
         )
 
-    def _may_elect(self, candidate: int, peer: int) -> bool:
+    def _may_support_candidate(self, candidate: int, peer: int) -> bool:
         if (theirs := self._admitted[peer]) is None:
             return True
         if not self._conflicting_slots().issubset(theirs.forks):

@@ -170,21 +170,21 @@ class ReadOnlyMember:
                 self._channels.connect(member.slot, member.name, dial_address(config, member, self.membership))
         async with trio.open_nursery() as nursery:
             await nursery.start(self._channels.run)
-            await self._serve_read_round()
+            await self._check_peers_and_answer_reads()
             listen = listen_address(config, self._node)
             task_status.started(await nursery.start(serve_node, service, listen, self._me, config))
             while True:
                 ask_at = trio.current_time() + STATUS_POLL_S if self._channels.by_slot else math.inf
                 await self._wake.wait(min(ask_at, self._reads.held_until))
-                await self._serve_read_round()
+                await self._check_peers_and_answer_reads()
 
     @property
     def _is_acting_leader(self) -> bool:
         return self._leader == self._node.slot
 
-    async def _serve_read_round(self) -> None:
+    async def _check_peers_and_answer_reads(self) -> None:
         reads, rows = self._reads, self._rows
-        reads.assign_to_round(0)
+        reads.assign_to_read_index_round(0)
         others = await self._fetch_peer_statuses()
         term_at = self._journal.term_at
         index = (

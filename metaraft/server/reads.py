@@ -89,7 +89,7 @@ class ReadQueue:
         self._waiting.append(PendingRead(query, deadline, reply))
         return True
 
-    def assign_to_round(self, round_id: int) -> None:
+    def assign_to_read_index_round(self, round_id: int) -> None:
         """Assign all waiting reads to the ReadIndex round that has just started."""
         self._rounds.setdefault(round_id, []).extend(self._waiting)
         self._waiting = []
@@ -159,7 +159,7 @@ class ReadQueue:
                 raise found
             self._fail_read(read, found)
         elif found.can_wait and now < read.deadline - WATCH_DEADLINE_MARGIN_S:
-            self._hold_watch(read._replace(deadline=min(read.deadline, now + WATCH_HOLD_S_MAX)), applied)
+            self._defer_watch_until_change(read._replace(deadline=min(read.deadline, now + WATCH_HOLD_S_MAX)), applied)
         else:
             if found.needs_entry:
                 record_activity()  # wakes the steward, whose lease renewal adds the needed log entry
@@ -167,7 +167,7 @@ class ReadQueue:
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
 
-    def _hold_watch(self, read: PendingRead, applied: int) -> None:
+    def _defer_watch_until_change(self, read: PendingRead, applied: int) -> None:
         self._held_index = min(self._held_index, applied) if self._held else applied
         self._held.append(read)
         self.held_until = min(self.held_until, read.deadline - WATCH_DEADLINE_MARGIN_S)

@@ -36,7 +36,7 @@ from metaraft.journal.preallocation import filter_messages_that_fit, journal_byt
 from metaraft.journal.records import RECORD_BYTES
 from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.core import HUNG_SYNC_S, CoreStatus, RaftCore, Ready
-from metaraft.raft.membership import Change, Membership, next_promotion
+from metaraft.raft.membership import Change, Membership, next_learner_promotion
 from metaraft.raft.messages import SLOW_SYNC_LEVEL, AppendEntries, Message, SlowSync
 from metaraft.server.health_reports import HealthReports, disk_full_error
 from metaraft.server.proposals import BATCH_OVERHEAD_BYTES, Reply, not_leader_error
@@ -244,7 +244,7 @@ class ReadyLoop:
 
     def _on_slow_sync(self, waited_s: float, stops_steps: bool) -> None:
         self._remember_slow_sync(waited_s)
-        for slot, message in self._core.record_slow_sync(waited_s) if stops_steps else ():
+        for slot, message in self._core.build_slow_sync_keepalives(waited_s) if stops_steps else ():
             self._send(slot, message)
         if waited_s >= PREVIEW_AFTER_S:
             self._own_slow_until = time.monotonic() + STALLED_SYNC_S
@@ -262,7 +262,7 @@ class ReadyLoop:
             index = self.status.commit
             self.applier.advance_commit_index(index)
             if self.reads.has_waiting:
-                self.reads.assign_to_round(_SOLE_VOTER_ROUND)
+                self.reads.assign_to_read_index_round(_SOLE_VOTER_ROUND)
                 self.reads.confirm_round(_SOLE_VOTER_ROUND, index)
                 self.applier.apply_without_delay(index)
                 self.applier.record_pending_read(index)
@@ -359,7 +359,7 @@ class ReadyLoop:
     def maybe_promote_learner(self) -> None:
         """Promote a newly added member to a voter if it has caught up, because the CLI command that added it may have
         exited without doing so."""
-        if promotion := next_promotion(self.status.membership, self.replication_lag()):
+        if promotion := next_learner_promotion(self.status.membership, self.replication_lag()):
             self.change_members(promotion, DiscardedReply())
 
     def move_leader(self, slot: int, reply: Reply) -> None:
@@ -445,7 +445,7 @@ class ReadyLoop:
             if rings == 1:  # the only wake-up was for the unfinished step, so another step would be empty
                 return
         inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
-        await self._finish_step(self._begin_step(await self._allocate_or_drop_messages(inbox)))
+        await self._finish_step(self._begin_step(await self._preallocate_space_or_drop_messages(inbox)))
         await self._maintain_journal()
 
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
@@ -490,7 +490,9 @@ class ReadyLoop:
         if self.reads.has_confirmed_reads:
             self._answer_ready_reads()
 
-    async def _allocate_or_drop_messages(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
+    async def _preallocate_space_or_drop_messages(
+        self, inbox: list[tuple[int, str, Message]]
+    ) -> list[tuple[int, str, Message]]:
         """Preallocate space for the next step, and return the messages that fit.
 
         If there is too little space for everything, the waiting commands are refused.
@@ -550,7 +552,7 @@ class ReadyLoop:
     async def _maintain_journal(self) -> None:
         if self._mark_due_at <= trio.current_time():
             self._mark_due_at = inf
-            await in_thread(self._watch.call, self._journal.write_idle_mark)
+            await in_thread(self._watch.call, self._journal.write_sync_proof_record)
         if self._cut_below > self._cut_done:
             below = self._cut_below
             if await in_thread(self._watch.call, partial(self._journal.compact, below, 1)):
@@ -587,7 +589,7 @@ class ReadyLoop:
             self._wake_reads.wake()
         self._wake_reads.wake_no_later_than(self.reads.held_until)
 
-    def _answer_from_preview(self) -> bool:
+    def _answer_reads_from_memory_overlay(self) -> bool:
         preview = self._preview = self._preview or self._database.open_preview()
         if preview.applied < (commit := self.applier.commit):
             preview.apply(self._journal.entries(preview.applied + 1, commit + 1, SLICE_BYTES_MAX))
@@ -598,7 +600,7 @@ class ReadyLoop:
         is_stuck = self._is_database_stuck and self.reads.has_confirmed_reads
         if is_stuck and self._journal.estimate_bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
             # Run under the monitor for slow syncs, because this call may block on uncached pages.
-            return self._watch.call(self._answer_from_preview)
+            return self._watch.call(self._answer_reads_from_memory_overlay)
         reads, applied = self.reads, self.applier.applied
         more = self._logic.serve_reads(applied, trio.current_time(), self._wall_ms())
         for read in reads.cold:

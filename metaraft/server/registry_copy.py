@@ -21,7 +21,7 @@ async def sync_key_registry_to_host(store: Store, me: NodeIdentity) -> None:
     while check is not None:
         with translate_disk_errors():
             registry = await store.read(read_registry)
-        await check.adopt(registry)
+        await check.adopt_registry(registry)
         await sleep_while_idle(CHECK_S)
 
 

@@ -45,7 +45,7 @@ class CopyThrottle:
         self._durations: list[float] = []
         self._sample_at = 0.0
 
-    def maybe_time_reply(self, reply: Reply, now: float) -> Reply:
+    def maybe_measure_reply_latency(self, reply: Reply, now: float) -> Reply:
         """Return the reply to use for a new command, wrapped to measure the commit latency if the last measurement is
         old enough."""
         if now < self._sample_at:
@@ -53,7 +53,7 @@ class CopyThrottle:
         self._sample_at = now + _SAMPLE_S
         return _TimedReply(reply, now, self._durations)
 
-    def adjust_factor(self, *, is_sending: bool) -> None:
+    def adjust_slowdown_factor(self, *, is_sending: bool) -> None:
         """Adjust the slowdown factor for database copies to the latency of the commits since the last call.
 
         `is_sending` is whether any member's database is being copied.

@@ -62,13 +62,13 @@ class StateClock:
 
     def follow_leader(self, state_time_ms: int, now: float) -> None:
         """Set this follower's cluster clock (state time) to the leader's value, even if that moves it backwards."""
-        self._set(state_time_ms * 1000, now)
+        self._set_state_time(state_time_ms * 1000, now)
 
     def start_leading(self, floor_ms: int, now: float, wall_ms: int) -> None:
         """Start running the clock as the leader. `floor_ms` is the last state time in the log, and the minimum to start
         from."""
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
-        self._set(max(at_us, floor_ms * 1000), now)
+        self._set_state_time(max(at_us, floor_ms * 1000), now)
         if self._read_ms is None:
             self.record_leader_entries(now)
 
@@ -115,5 +115,5 @@ class StateClock:
             self._slept = slept
         return now + self._slept
 
-    def _set(self, at_us: int, now: float) -> None:
+    def _set_state_time(self, at_us: int, now: float) -> None:
         self._at_us, self._now, self._known = at_us, self._monotonic_with_suspension(now), True

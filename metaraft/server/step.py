@@ -140,7 +140,7 @@ class MemberLogic:
             if ready.changed is not None:
                 self._mark_index_awaited(ready.changed[0])
         if ready.read_round is not None:
-            self.reads.assign_to_round(ready.read_round)
+            self.reads.assign_to_read_index_round(ready.read_round)
         elif reads and self.reads.has_waiting:
             self.reads.handle_leadership_lost(self.status.leader)
         for confirmed in ready.reads_confirmed:

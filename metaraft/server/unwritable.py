@@ -16,7 +16,7 @@ from cluster.config import Config, MemberConfig
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity, load_identity
-from cluster.idle import allow_idling
+from cluster.idle import run_idle_tracker
 from cluster.limits import KIB
 from cluster.log import get_logger
 from cluster.process import notify_ready
@@ -72,7 +72,7 @@ async def run_read_only_member(node: MemberConfig, config: Config, cause: OSErro
                 listening = await serving.start(member.run)
                 _log.error("read_only", listen=str(listening), reason=member.refusal.message, error=str(cause))
                 notify_ready()
-                serving.start_soon(allow_idling, config)
+                serving.start_soon(run_idle_tracker, config)
                 needed_bytes = 2 * ALLOCATE_BYTES if cause.errno in DISK_FULL_ERRNOS else 0
                 await trio.sleep(TRIAL_WRITE_INTERVAL_S)
                 while fault := await in_thread(_try_write, journal_directory(config, node), needed_bytes):

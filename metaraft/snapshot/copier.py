@@ -182,10 +182,10 @@ class DatabaseCopy:
                 if is_small
                 else _start_child_worker(job, store.lock_table, hang_s) as run
             ):
-                yield partial(_run_unless_spool_failed, spool, run), spool
+                yield partial(_run_unless_copy_failed, spool, run), spool
 
 
-async def _run_unless_spool_failed(spool: ChangedKeySpool, run: _RunRequest, request: Request) -> Result:
+async def _run_unless_copy_failed(spool: ChangedKeySpool, run: _RunRequest, request: Request) -> Result:
     """Run one request of a database copy, but raise the error of the changed-key queue `spool` instead if the copy has
     failed meanwhile.
 

@@ -33,7 +33,7 @@ from cluster.disk import DISK_FULL_ERRNOS, Disk, free_bytes
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import enable_buffer_reuse
+from cluster.process import raise_malloc_mmap_threshold
 from cluster.tasks import open_unwrapping_nursery
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import (
@@ -230,7 +230,7 @@ class SnapshotFetcher:
 
         Raises a TrilithError if the attempt fails and should be retried later.
         """
-        snapshot = await self._request_offer(source)
+        snapshot = await self._request_snapshot_description(source)
         partial_file = await self._open_partial_file(source, snapshot)
         try:
             await self._download(source, partial_file)
@@ -254,7 +254,7 @@ class SnapshotFetcher:
             f"a snapshot at log entry {verified.index} was fetched; the member restarts to install it"
         )
 
-    async def _request_offer(self, source: int) -> SnapshotInfo:
+    async def _request_snapshot_description(self, source: int) -> SnapshotInfo:
         last_index = max(self._journal.last_index, self._index_min - 1)
         wanted = SnapshotRequest(last_index, self._refused, hash_first=False, takes_batches=True)
         try:
@@ -292,7 +292,7 @@ class SnapshotFetcher:
     async def _download(self, source: int, partial_file: _PartialSnapshot) -> None:
         """Download the remaining pieces of the snapshot. Each group of pieces is written while the next group
         arrives."""
-        enable_buffer_reuse()
+        raise_malloc_mmap_threshold()
         next_group = self._fetch_next_batches if partial_file.in_batches else self._fetch_next_bytes
         group = None if partial_file.complete else await next_group(source, partial_file, partial_file.position)
         failure: TrilithError | None = None

@@ -91,7 +91,7 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
     if MARKER_FILE + _TEMPORARY_SUFFIX in names:
         disk.unlink(member / (MARKER_FILE + _TEMPORARY_SUFFIX))
     if snapshot is None:
-        _remove_unmarked_snapshot(member, disk)
+        _remove_snapshot_without_install_marker(member, disk)
         return None
     if not _is_journal_reset(journal, snapshot):
         try:
@@ -99,7 +99,7 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
         except Refused as error:
             _log.warning("snapshot_refused", reason=str(error))
             _remove_marker(member, disk)
-            _remove_unmarked_snapshot(member, disk)
+            _remove_snapshot_without_install_marker(member, disk)
             return None
         if NEXT_FILE not in _list_names(disk, member / "store"):
             raise Corrupt(
@@ -148,7 +148,7 @@ def _remove_marker(member: Path, disk: Disk) -> None:
     disk.sync_directory(member)
 
 
-def _remove_unmarked_snapshot(member: Path, disk: Disk) -> None:
+def _remove_snapshot_without_install_marker(member: Path, disk: Disk) -> None:
     if NEXT_FILE in _list_names(disk, member / "store"):
         disk.unlink(fetched_snapshot_path(member))
 

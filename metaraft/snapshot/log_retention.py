@@ -65,7 +65,7 @@ class RetentionLimits(NamedTuple):
         return cls(tail, tail, min(most, available_bytes))
 
 
-class _LogHold(NamedTuple):
+class _CatchUpRetention(NamedTuple):
     """A retention of the log for a member that is catching up from a snapshot: entries from `start` on are kept until
     the time `until`.
 
@@ -85,10 +85,10 @@ class LogRetention:
         """The lowest log index that is still needed by a member that can catch up without a snapshot."""
         self.safe_cut = 0
         """The index up to which all members have acknowledged the log."""
-        self._holds: dict[int, _LogHold] = {}
+        self._holds: dict[int, _CatchUpRetention] = {}
 
     @property
-    def hold_start_indexes(self) -> dict[int, int]:
+    def retention_start_by_slot(self) -> dict[int, int]:
         """For each member that is catching up from a snapshot, the index from which the log is retained, by slot."""
         return {slot: hold.start for slot, hold in self._holds.items()}
 
@@ -101,13 +101,16 @@ class LogRetention:
             min(needed, journal.compaction_index_keeping(allowance.tail)),
             journal.compaction_index_keeping(allowance.absent),
         )
-        return max(min([below, *self.hold_start_indexes.values()]), journal.compaction_index_keeping(allowance.most))
+        return max(
+            min([below, *self.retention_start_by_slot.values()]), journal.compaction_index_keeping(allowance.most)
+        )
 
     def follow_leader(self, leader_status: LeaderUpdate, now: float) -> None:
         """On a follower, adopt the leader's decisions about which entries to retain."""
         self.safe_cut, self.needed_from = max(self.safe_cut, leader_status.safe_cut), leader_status.needed_from
         self._holds = {
-            slot: _LogHold(index, now + NO_PROGRESS_TIMEOUT_S) for slot, index in leader_status.retained.items()
+            slot: _CatchUpRetention(index, now + NO_PROGRESS_TIMEOUT_S)
+            for slot, index in leader_status.retained.items()
         }
 
     def update_as_leader(self, status: CoreStatus, lags: Mapping[int, int], first_index: int, now: float) -> None:
@@ -122,8 +125,10 @@ class LogRetention:
         for slot, hold in list(self._holds.items()):
             lag = lags.get(slot, math.inf)
             if LAG_ENTRIES_MAX < lag < hold.lag:
-                self._holds[slot] = _LogHold(max(hold.start, status.match[slot]), now + NO_PROGRESS_TIMEOUT_S, lag)
+                self._holds[slot] = _CatchUpRetention(
+                    max(hold.start, status.match[slot]), now + NO_PROGRESS_TIMEOUT_S, lag
+                )
             elif lag <= LAG_ENTRIES_MAX or now >= hold.until:
                 del self._holds[slot]
         for slot in sorted(lags.keys() & status.needs_snapshot):
-            self._holds[slot] = _LogHold(first_index, now + NO_PROGRESS_TIMEOUT_S)
+            self._holds[slot] = _CatchUpRetention(first_index, now + NO_PROGRESS_TIMEOUT_S)

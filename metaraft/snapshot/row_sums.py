@@ -17,7 +17,7 @@ import msgspec
 from cluster.errors import Corrupt
 from cluster.limits import MIB
 from cluster.linux import IS_LINUX
-from cluster.machine import memory_bytes, whole_cores
+from cluster.machine import available_cores_rounded_up, memory_bytes
 from cluster.memory import memory_budget
 from cluster.process import make_parent_death_hook
 from metaraft.rows.checksums import SET_HASH_MODULUS, row_hash, verify_and_strip_checksum
@@ -60,7 +60,7 @@ def verify_and_sum_rows(file: Path, on_bytes: ProgressCallback = int) -> RowSums
     """
     with translate_lmdb_errors(file), closing(open_file_read_only(file)) as env:
         rows, size = max(1, env.stat()["entries"]), file.stat().st_size
-    most = min(whole_cores(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
+    most = min(available_cores_rounded_up(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
     parts = max(1, min(rows // ROWS_PER_PROCESS_MIN, memory_budget.scaled_count(_PROCESS_BYTES, most)))
     total, kinds = 0, Counter[int]()
 

@@ -21,7 +21,7 @@ import trio
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import enable_buffer_reuse, release_memory
+from cluster.process import raise_malloc_mmap_threshold, release_memory
 from cluster.rpc.server import Request
 from cluster.tasks import in_thread
 from metaraft.protocol.messages import BATCHED_OFFER_PREFIX, decode_snapshot_piece, decode_snapshot_request, encode
@@ -200,7 +200,7 @@ class SnapshotServer:
     # ---- creating snapshots
 
     async def _run_transfer(self, transfer: _SnapshotTransfer) -> None:
-        enable_buffer_reuse()
+        raise_malloc_mmap_threshold()
         with transfer.scope, translate_disk_errors():
             try:
                 await (self._send_batches if transfer.in_batches else self._send_file)(transfer)

@@ -83,7 +83,7 @@ def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedu
     return Done(counters.next_revision(space))
 
 
-def record_old_runs_error(counters: Counters, space: int, command: RecordBackupCleanupError) -> Result:
+def record_backup_cleanup_error(counters: Counters, space: int, command: RecordBackupCleanupError) -> Result:
     """Store the reason why old backups were not removed, as the message of the destination's last successful run."""
     record = _load_backup_record(counters, space, command.destination)
     if record.good is not None:

@@ -27,7 +27,7 @@ from metaraft.state.conversion import start_bucket_conversion
 from metaraft.state.counters import Counters
 from metaraft.state.edges import purge_edge_caches
 from metaraft.state.feed.subscriptions import mark_feed_deleted
-from metaraft.state.inventory import drop_inventories, stop_reports
+from metaraft.state.inventory import abort_running_reports, drop_inventories
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import check_lock_allows_versioning_change, invalid_default_retention
 from metaraft.state.parts import list_open_uploads
@@ -125,7 +125,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
             return refused("BucketNotEmpty", f"the bucket {command.name!r} has {what} in it")
     if bucket.busy or timeline_of(counters.rows, bucket).pins:
         return refused("BucketNotEmpty", f"a job is running in the bucket {command.name!r}; wait for it or cancel it")
-    bucket = stop_reports(counters, bucket)
+    bucket = abort_running_reports(counters, bucket)
     if (failed := check_no_preserved_data(counters, bucket)) is not None:
         return failed
     uploads = list_open_uploads(counters, bucket, UPLOADS_ABORTED_MAX + 1) if command.with_uploads else []
@@ -183,7 +183,7 @@ def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucket
     return Done(counters.next_revision(bucket.space))
 
 
-def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisting) -> Result:
+def start_encrypting_existing_versions(counters: Counters, bucket: Bucket, _command: EncryptExisting) -> Result:
     """Start encrypting the existing unencrypted versions of a bucket."""
     if bucket.encryption is None or bucket.encryption.mode is None:
         return refused("InvalidBucketState", f"the bucket {bucket.name!r} does not encrypt new objects; set that first")

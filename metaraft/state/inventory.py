@@ -141,7 +141,7 @@ def record_report_failure(counters: Counters, bucket: Bucket, command: FailInven
     return _replace_inventory(counters, bucket, old, replace(new, due_ms=due_ms, running=None))
 
 
-def stop_reports(counters: Counters, bucket: Bucket) -> Bucket:
+def abort_running_reports(counters: Counters, bucket: Bucket) -> Bucket:
     """Abort the running inventory reports of an empty bucket, because their snapshots would prevent its deletion.
 
     The reports stay due, in case the deletion fails. Returns the updated bucket.

@@ -63,7 +63,7 @@ def grant_lease(counters: Counters, holder: str, epoch: int, rest_ms: int = 0) -
     now_ms = counters.state.state_time_ms
     lease = read_lease(counters)
     if epoch == 0:
-        if lease.holder and is_unexpired(counters, lease.renewed_ms):
+        if lease.holder and is_lease_unexpired(counters, lease.renewed_ms):
             return _lease_held_error(lease, now_ms)
         epoch = lease.epoch + 1
     elif (epoch, holder) != (lease.epoch, lease.holder):
@@ -80,7 +80,7 @@ def invalid_steward_name(holder: str) -> Failed | None:
     return None
 
 
-def is_unexpired(counters: Counters, renewed_ms: int) -> bool:
+def is_lease_unexpired(counters: Counters, renewed_ms: int) -> bool:
     """Return whether a steward's lease or work assignment that was last renewed at `renewed_ms` is still valid."""
     return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
 
@@ -103,7 +103,7 @@ def read_lease(counters: Counters) -> LeaseRow:
 
 
 def _has_unexpired_shares(counters: Counters) -> bool:
-    return any(is_unexpired(counters, one.renewed_ms) for one in read_steward_shares(counters.rows).held)
+    return any(is_lease_unexpired(counters, one.renewed_ms) for one in read_steward_shares(counters.rows).held)
 
 
 def _lease_held_error(lease: LeaseRow, now_ms: int) -> Failed:

@@ -102,11 +102,13 @@ def apply_expiries(counters: Counters, bucket: Bucket, command: ApplyExpiries) -
     """Apply the expirations and transitions whose conditions still hold, and add them to the scan's counts."""
     if len(command.expiries) > EXPIRIES_MAX:
         return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
-    if not _has_same_rules(bucket, command.lifecycle):
+    if not _has_same_lifecycle_rules(bucket, command.lifecycle):
         return _RULES_CHANGED
     if command.step is not None and len(command.step.ranges) > SCAN_RANGES_MAX:
         return refused("BadCommand", f"a scan has at most {SCAN_RANGES_MAX} ranges, not {len(command.step.ranges)}")
-    if command.range_number is not None and not _steward_owns_range(counters, bucket, command.range_number, command):
+    if command.range_number is not None and not _steward_owns_scan_range(
+        counters, bucket, command.range_number, command
+    ):
         return refused("RulesChanged", "this range of the scan has ended, or belongs to another steward")
     applied = [one for one in command.expiries if _is_due(counters, one) and _apply_expiry(counters, bucket, one)]
     moved = sum(bool(one.storage_class) for one in applied)
@@ -190,11 +192,11 @@ def _transition_version(counters: Counters, location: ObjectLocation, found: Ver
 # ---- conditions of lifecycle actions
 
 
-def _has_same_rules(bucket: Bucket, lifecycle: int) -> bool:
+def _has_same_lifecycle_rules(bucket: Bucket, lifecycle: int) -> bool:
     return bucket.lifecycle == lifecycle != 0
 
 
-def _steward_owns_range(counters: Counters, bucket: Bucket, number: int, command: ApplyExpiries) -> bool:
+def _steward_owns_scan_range(counters: Counters, bucket: Bucket, number: int, command: ApplyExpiries) -> bool:
     scan = lifecycle_scan(counters.rows, bucket)
     if not 0 <= number < len(scan.ranges) or scan.ranges[number] is None:
         return False

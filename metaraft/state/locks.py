@@ -28,7 +28,7 @@ def check_lock_allows_removal(state: State, lock: Lock | None, *, bypass: bool) 
     return refused("ObjectLocked", f"the version is under {' and '.join(reasons)}") if reasons else None
 
 
-def check_lock_allows_key(rows: Reader, state: State, lock: Lock | None, key_name: str) -> Failed | None:
+def check_lock_allows_encryption_key(rows: Reader, state: State, lock: Lock | None, key_name: str) -> Failed | None:
     """Return the error ObjectLocked if a version with this lock must not be encrypted with the named key `key_name`, or
     None.
 

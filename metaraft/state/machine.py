@@ -83,7 +83,7 @@ from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced_by_lease
 from metaraft.state.node_keys import set_host_state, set_key_registry, set_shared_files
-from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_rate_time
+from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_rate_limit_time
 from metaraft.state.transactions import apply_transaction, check_object_condition, rename_object
 
 RESULT_KEPT_MS = 60_000
@@ -248,13 +248,13 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.backups.StartBackup: backups.start_backup,
     commands.backups.ReportBackup: backups.report_backup,
     commands.backups.SetBackupSchedule: backups.set_backup_schedule,
-    commands.backups.RecordBackupCleanupError: backups.record_old_runs_error,
+    commands.backups.RecordBackupCleanupError: backups.record_backup_cleanup_error,
     commands.backups.ForgetBackup: backups.forget_last_good_backup,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
     commands.edges.ReportEdge: edges.record_edge_report,
     commands.edges.SetCaching: _with_bucket_lookup(edges.set_caching),
-    commands.feeds.SwitchFeed: _with_bucket_lookup(subscriptions.switch_feed),
+    commands.feeds.SwitchFeed: _with_bucket_lookup(subscriptions.enable_or_disable_feed),
     commands.feeds.SetSubscriptions: _with_bucket_lookup(subscriptions.set_subscriptions),
     commands.feeds.RemoveSubscription: subscriptions.remove_subscription,
     commands.feeds.ReplayChanges: subscriptions.replay_changes,
@@ -302,14 +302,14 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.DropHolder: fenced_by_lease(chunks.drop_holder),
     commands.chunks.ReleaseChunkReferences: fenced_by_lease(trash.process_trash),
     commands.chunks.ConvertChunks: fenced_by_lease(conversion.convert_batch),
-    commands.rewrites.EncryptExisting: _with_bucket_lookup(buckets.encrypt_existing),
+    commands.rewrites.EncryptExisting: _with_bucket_lookup(buckets.start_encrypting_existing_versions),
     commands.rewrites.StagePart: fenced_by_share(_with_bucket_lookup(rewrites.stage_rewritten_part)),
     commands.rewrites.Rewrite: fenced_by_share(_with_bucket_lookup(rewrites.commit_rewrite)),
     commands.rewrites.RecordRewriteError: fenced_by_share(_with_bucket_lookup(rewrites.record_rewrite_error)),
     commands.chunks.MarkGarbage: fenced_by_lease(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RenewShare: renew_share,
-    commands.steward.ReserveRateLimitTime: fenced_by_share(reserve_rate_time),
+    commands.steward.ReserveRateLimitTime: fenced_by_share(reserve_rate_limit_time),
     commands.steward.RaiseLevel: _raise_feature_level,
     commands.steward.ConfirmClock: _confirm_clock,
     commands.steward.ResumeCluster: _resume_paused_cluster,
@@ -345,7 +345,7 @@ _PERIODIC_COMMANDS = frozenset(
 )
 
 
-def _counts_as_change(counters: Counters, command: object, result: Result) -> bool:
+def _counts_as_cluster_activity(counters: Counters, command: object, result: Result) -> bool:
     """Return whether one of the steward's periodic commands counts as cluster activity, so that the cluster is not
     idle.
 
@@ -493,7 +493,9 @@ class Machine:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
         result = _COMMAND_HANDLERS[type(command)](counters, envelope.space, command)
-        self.changes += type(command) not in _PERIODIC_COMMANDS or _counts_as_change(counters, command, result)
+        self.changes += type(command) not in _PERIODIC_COMMANDS or _counts_as_cluster_activity(
+            counters, command, result
+        )
         if counters.state.access_revision != counters.access_changes.revision:
             counters.record_access_changes(changed_subjects(command))
         return result, type(result) is not Failed or result.kind != "unavailable"

@@ -43,7 +43,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import check_feed_not_full, record_version_changed
 from metaraft.state.key_uses import update_key_use_counts
 from metaraft.state.locks import check_retention_not_weakened, invalid_lock, lock_for_new_version
-from metaraft.state.originals import resolve_original
+from metaraft.state.originals import resolve_imported_version_identity
 from metaraft.state.references import (
     check_shared_chunks_durable,
     plan_copied_references,
@@ -91,7 +91,9 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         return refused("BadBody", reason)
     newest = newest_version(counters, location)
     if (original := command.original) is not None:
-        admitted = resolve_original(counters, location, newest, original, command.origin, (command.size, command.etag))
+        admitted = resolve_imported_version_identity(
+            counters, location, newest, original, command.origin, (command.size, command.etag)
+        )
         if not isinstance(admitted, OriginalAttributes):
             return admitted
         original = admitted
@@ -277,7 +279,9 @@ def delete_object(
         newest = newest_version(counters, location)
         found = newest if which is None else find_specified_version(counters, location, which, newest)
         if which is None and command.original is not None:
-            admitted = resolve_original(counters, location, newest, command.original, command.origin, None)
+            admitted = resolve_imported_version_identity(
+                counters, location, newest, command.original, command.origin, None
+            )
             if not isinstance(admitted, OriginalAttributes):
                 return admitted
             original = admitted

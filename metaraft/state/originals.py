@@ -33,7 +33,7 @@ type SizeAndEtag = tuple[int, str] | None
 """The size and the computed ETag of a new version, or None for a delete marker."""
 
 
-def resolve_original(
+def resolve_imported_version_identity(
     counters: Counters,
     location: ObjectLocation,
     newest: VersionRow | None,

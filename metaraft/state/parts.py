@@ -92,7 +92,7 @@ def list_open_uploads(counters: Counters, bucket: Bucket, limit: int) -> list[Op
     return [OpenUpload(bucket, row_key, _decode_upload(row)) for row_key, row in rows]
 
 
-def read_part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
+def read_parts_metadata(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
     """Return the size, ETag and checksums of each part of an upload, without the chunk references, by ascending part
     number."""
     heads = upload_parts_prefix(space, upload_id)

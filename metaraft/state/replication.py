@@ -48,10 +48,10 @@ from metaraft.state.replication_backlog import (
     is_delete_marker,
     put_link,
     update_backlog_entry,
-    with_delivery,
+    with_replication_state,
 )
 from metaraft.state.replication_resending import keep_replica_order, resend_version
-from metaraft.state.slices import replace_obstacle
+from metaraft.state.slices import replace_blocking_reason
 from metaraft.state.versions import ObjectLocation, find_version_by_revision, locate_object
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -207,7 +207,7 @@ def record_delivery(counters: Counters, space: int, command: RecordDelivery) -> 
             link = get_link(counters, space, link.link_id)
             put_link(counters, space, replace(link, unsendable=link.unsendable + 1))
         update_backlog_entry(counters, space, link.link_id, waiting, None)
-    rows.put(found.row_key, encode_row(with_delivery(location.bucket, found.version, delivery)))
+    rows.put(found.row_key, encode_row(with_replication_state(location.bucket, found.version, delivery)))
     return Done(counters.next_revision(space))
 
 
@@ -227,7 +227,7 @@ def _count_sent_replica(counters: Counters, space: int, link: Link, key: str, ve
 def record_link_error(counters: Counters, space: int, command: RecordLinkError) -> Result:
     """Store the error that keeps a steward from using a replication target. Does nothing if the link was removed."""
     if (link := stored.find_link(counters.rows, space, command.link)) is not None:
-        error, slices = replace_obstacle(
+        error, slices = replace_blocking_reason(
             counters, link.obstacles, command.epoch, command.error[:MESSAGE_CHARACTERS_MAX]
         )
         put_link(counters, space, replace(link, error=error, error_slices=slices))

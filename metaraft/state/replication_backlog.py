@@ -74,16 +74,18 @@ def replicate_new_version(
         if (route := find_replication_route(counters, bucket, link, key, version)) is None:
             continue
         if _is_kms_version_withheld(route, version):
-            version = _mark_unsendable(counters, bucket, link.link_id, version)
+            version = _mark_version_unreplicable(counters, bucket, link.link_id, version)
             continue
-        goes_first = _is_copying_existing_versions(counters, link) and _scan_key_early(counters, bucket, link, key)
+        goes_first = _is_copying_existing_versions(counters, link) and _enqueue_key_ahead_of_scan(
+            counters, bucket, link, key
+        )
         version = enqueue_for_replication(counters, bucket, Delivery(link.link_id), key, version)
         if goes_first:
             counters.rows.put(stored.backlog_priority_key(bucket.space, link.link_id, key), b"")
     if (
         send
         and is_delete_marker(version)
-        and not _deliveries_of(version)
+        and not _replication_states_of(version)
         and counters.state.level >= LINK_VERIFICATION_LEVEL
     ):
         version = replace(version, replicas=VersionReplication(version.origin, by_client=True))
@@ -145,14 +147,14 @@ def remove_from_backlogs(counters: Counters, bucket: Bucket, key: str, version: 
         if waiting := stored.find_backlog_entry(counters.rows, bucket.space, link_id, key, version.revision):
             update_backlog_entry(counters, bucket.space, link_id, waiting, None)
         else:
-            _uncount_unsendable(counters, bucket, link_id, version)
+            _offset_unreplicable_count(counters, bucket, link_id, version)
 
 
 def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: int) -> bool:
     """Return whether a version is in a replication backlog, or may still be added to one by the scan for existing
     versions."""
     return any(
-        stored.is_awaiting_scan(link, versions_prefix(bucket.space, bucket.bucket_id, key.encode()))
+        stored.is_awaiting_existing_versions_scan(link, versions_prefix(bucket.space, bucket.bucket_id, key.encode()))
         or stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, key, revision)
         for link in stored.links_of(counters.rows, bucket)
     )
@@ -190,9 +192,9 @@ def enqueue_existing_version(counters: Counters, bucket: Bucket, link: Link, key
         put_version(
             counters, bucket, key, enqueue_for_replication(counters, bucket, Delivery(link.link_id), key, version)
         )
-        mark_link_copying(counters, bucket.space, link.link_id)
+        mark_link_copying_existing_versions(counters, bucket.space, link.link_id)
     elif not is_left_out:
-        put_version(counters, bucket, key, _mark_unsendable(counters, bucket, link.link_id, version))
+        put_version(counters, bucket, key, _mark_version_unreplicable(counters, bucket, link.link_id, version))
     return True
 
 
@@ -204,7 +206,9 @@ def _may_hide_replica(counters: Counters, bucket: Bucket, key: str, version: Ver
     if counters.state.level < LINK_VERIFICATION_LEVEL or not may_be_lifecycle_marker(bucket, version):
         return False
     older = read_newest_versions(counters, bucket, key, 1, below=version.revision)
-    return not older or (not is_delete_marker(older[0]) and bool(_deliveries_of(older[0]) or older[0].origin.source))
+    return not older or (
+        not is_delete_marker(older[0]) and bool(_replication_states_of(older[0]) or older[0].origin.source)
+    )
 
 
 def may_be_lifecycle_marker(bucket: Bucket, version: Version) -> bool:
@@ -217,13 +221,13 @@ def may_be_lifecycle_marker(bucket: Bucket, version: Version) -> bool:
     return is_delete_marker(version) and not is_clients
 
 
-def _scan_key_early(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
+def _enqueue_key_ahead_of_scan(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
     """Queue the existing versions of one key before the scan reaches the key, unless it has too many versions.
 
     Returns whether the key is ready to be sent.
     """
     start = versions_prefix(bucket.space, bucket.bucket_id, key.encode())
-    if link.scan is None or not stored.is_awaiting_scan(link, start):
+    if link.scan is None or not stored.is_awaiting_existing_versions_scan(link, start):
         return True
     versions = read_newest_versions(counters, bucket, key, KEY_VERSIONS_MAX + 1)
     if versions and (newest := versions[0].delivery_on_link(link.link_id)) is not None and newest.state == "completed":
@@ -236,7 +240,7 @@ def _scan_key_early(counters: Counters, bucket: Bucket, link: Link, key: str) ->
     return True
 
 
-def mark_link_copying(counters: Counters, space: int, link_id: int) -> None:
+def mark_link_copying_existing_versions(counters: Counters, space: int, link_id: int) -> None:
     """Record that a replication link is copying the versions that existed before its rule, because such versions have
     entered its backlog."""
     if counters.state.level >= LINK_VERIFICATION_LEVEL and not (link := get_link(counters, space, link_id)).copying:
@@ -288,17 +292,17 @@ def is_delete_marker(version: Version) -> bool:
     return isinstance(version.body, DeleteMarker)
 
 
-def _deliveries_of(version: Version) -> tuple[Delivery, ...]:
+def _replication_states_of(version: Version) -> tuple[Delivery, ...]:
     return () if version.replicas is None else version.replicas.deliveries
 
 
-def _mark_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
+def _mark_version_unreplicable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
     link = get_link(counters, bucket.space, link_id)
     put_link(counters, bucket.space, replace(link, unsendable=link.unsendable + 1))
-    return with_delivery(bucket, version, Delivery(link_id, "failed"))
+    return with_replication_state(bucket, version, Delivery(link_id, "failed"))
 
 
-def _uncount_unsendable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
+def _offset_unreplicable_count(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
     """If a version outside the backlog was counted as impossible to replicate on a link, offset that count by
     incrementing the link's `settled`. Call this when the version is deleted or queued again."""
     delivery = version.delivery_on_link(link_id)
@@ -334,7 +338,7 @@ def enqueue_for_replication(
     """
     old = stored.find_backlog_entry(counters.rows, bucket.space, delivery.link, key, version.revision)
     if old is None:
-        _uncount_unsendable(counters, bucket, delivery.link, version)
+        _offset_unreplicable_count(counters, bucket, delivery.link, version)
     since_ms = max(0, counters.state.date_ms) if old is None else old.since_ms
     new = BacklogEntry(
         key,
@@ -346,13 +350,15 @@ def enqueue_for_replication(
         stored_id=version.stored_id,
     )
     update_backlog_entry(counters, bucket.space, delivery.link, old, new)
-    return with_delivery(bucket, version, replace(delivery, state="pending"))
+    return with_replication_state(bucket, version, replace(delivery, state="pending"))
 
 
-def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
+def with_replication_state(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
     """Return the version with `delivery` as its replication state for one target. Its states for targets that were
     removed are dropped."""
-    others = (one for one in _deliveries_of(version) if one.link != delivery.link and one.link in bucket.replication)
+    others = (
+        one for one in _replication_states_of(version) if one.link != delivery.link and one.link in bucket.replication
+    )
     return replace(version, replicas=VersionReplication(version.origin, (*others, delivery)))
 
 

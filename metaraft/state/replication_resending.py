@@ -45,7 +45,7 @@ def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str
                 and (route.markers or is_delete_marker(removed))
                 and may_replicate(counters, bucket, link, key, version)
             ):
-                _enqueue_with_new_origin(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
+                _enqueue_as_newer_version(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
                 if (before := version.delivery_on_link(link.link_id)) is not None and before.version_id:
                     prioritize_key(counters, bucket, link, key)
 
@@ -60,9 +60,9 @@ def resend_version(
     if current is None or not may_replicate(counters, bucket, link, key, version):
         return False
     delivery = Delivery(link.link_id, purpose="overwrite" if overwrites else "")
-    _enqueue_with_new_origin(counters, bucket, delivery, key, version, newest[0].origin)
+    _enqueue_as_newer_version(counters, bucket, delivery, key, version, newest[0].origin)
     if current.revision != version.revision:
-        _enqueue_with_new_origin(counters, bucket, delivery, key, current, newest[0].origin)
+        _enqueue_as_newer_version(counters, bucket, delivery, key, current, newest[0].origin)
     return True
 
 
@@ -78,10 +78,10 @@ def keep_replica_order(
         [version] = read_newest_versions(counters, bucket, key, 1, below=waiting.revision + 1)
         delivery = version.delivery_on_link(link_id) or Delivery(link_id)
         if (delivery.origin or version).revision < sent.revision:
-            _enqueue_with_new_origin(counters, bucket, Delivery(link_id), key, version, sent)
+            _enqueue_as_newer_version(counters, bucket, Delivery(link_id), key, version, sent)
 
 
-def _enqueue_with_new_origin(
+def _enqueue_as_newer_version(
     counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version, after: VersionOrigin
 ) -> None:
     origin = VersionOrigin("", counters.next_revision(bucket.space), max(counters.state.date_ms, after.order_ms + 1))

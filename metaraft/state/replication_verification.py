@@ -22,7 +22,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.replication_backlog import (
     enqueue_for_replication,
     get_link,
-    mark_link_copying,
+    mark_link_copying_existing_versions,
     put_link,
     put_version,
 )
@@ -91,7 +91,7 @@ def record_verification_step(counters: Counters, space: int, command: RecordVeri
     counters.next_revision(space)
     repaired = sum(_enqueue_replica_repair(counters, link, one, overwrites=old.overwrites) for one in command.repairs)
     if repaired:
-        mark_link_copying(counters, space, link.link_id)
+        mark_link_copying_existing_versions(counters, space, link.link_id)
     found, named = Counter(old.found), []
     for difference in command.differences:
         found[difference.kind] += 1

@@ -13,7 +13,7 @@ from metaraft.rows.rewrites import (
 )
 from metaraft.rows.schema import PartRows
 from metaraft.state.counters import Counters
-from metaraft.state.slices import replace_obstacle
+from metaraft.state.slices import replace_blocking_reason
 from metaraft.state.trash import release_body
 
 
@@ -29,7 +29,7 @@ def update_rewrite_queue_entry(
     progress = _add_to_totals(_add_to_totals(read_rewrite_progress(counters, bucket), old, -1), new, 1)
     progress = replace(progress, failure=progress.failure if progress.failed else "")
     put_rewrite_progress(
-        counters, bucket, progress if progress.left else with_rewrite_obstacle(counters, progress, 0, "")
+        counters, bucket, progress if progress.left else with_rewrite_blocking_reason(counters, progress, 0, "")
     )
 
 
@@ -52,10 +52,10 @@ def remove_from_rewrite_queue(counters: Counters, bucket: Bucket, version_row: b
     if queued is None:
         return ()
     update_rewrite_queue_entry(counters, bucket, version_row, queued, None)
-    return release_draft(counters, bucket, queued.draft)
+    return discard_unfinished_rewrite(counters, bucket, queued.draft)
 
 
-def release_draft(counters: Counters, bucket: Bucket, draft: RewriteDraft | None) -> tuple[PartRows, ...]:
+def discard_unfinished_rewrite(counters: Counters, bucket: Bucket, draft: RewriteDraft | None) -> tuple[PartRows, ...]:
     """Discard the parts that an unfinished rewrite has stored so far (its draft). Returns these parts, which must go to
     the trash."""
     return () if draft is None else release_body(counters, bucket.space, AssembledBody(draft.upload_id, ())).rows
@@ -66,12 +66,14 @@ def read_rewrite_progress(counters: Counters, bucket: Bucket) -> RewriteProgress
     return find_rewrite_progress(counters.rows, bucket) or RewriteProgress()
 
 
-def with_rewrite_obstacle(counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str) -> RewriteProgress:
+def with_rewrite_blocking_reason(
+    counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str
+) -> RewriteProgress:
     """Return `progress` with `obstacle` as the reason why the rewrites of the steward with this epoch are blocked.
 
     An empty `obstacle` clears the reason. The epoch 0 applies to the work of all stewards.
     """
-    summary, slices = replace_obstacle(counters, progress.obstacles, epoch, obstacle)
+    summary, slices = replace_blocking_reason(counters, progress.obstacles, epoch, obstacle)
     return replace(progress, obstacle=summary, obstacle_slices=slices)
 
 
@@ -86,4 +88,4 @@ def put_rewrite_progress(counters: Counters, bucket: Bucket, progress: RewritePr
 def reset_finished_rewrites(counters: Counters, bucket: Bucket) -> None:
     """Reset the count of finished rewrites of a bucket, because its storage settings change or it is deleted."""
     progress = replace(read_rewrite_progress(counters, bucket), done=0, done_bytes=0)
-    put_rewrite_progress(counters, bucket, with_rewrite_obstacle(counters, progress, 0, ""))
+    put_rewrite_progress(counters, bucket, with_rewrite_blocking_reason(counters, progress, 0, ""))

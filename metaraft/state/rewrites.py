@@ -39,9 +39,9 @@ from metaraft.rows.schema import Kind, PartRows, TrashRow, UploadAssembly, assem
 from metaraft.state.backups import mark_backups_outdated
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
-from metaraft.state.locks import check_lock_allows_key
+from metaraft.state.locks import check_lock_allows_encryption_key
 from metaraft.state.objects import invalid_part, iter_body_parts
-from metaraft.state.parts import PART_REFERENCES_MAX, read_part_heads
+from metaraft.state.parts import PART_REFERENCES_MAX, read_parts_metadata
 from metaraft.state.references import (
     ChunkChange,
     check_shared_chunks_durable,
@@ -51,11 +51,11 @@ from metaraft.state.references import (
 )
 from metaraft.state.replication_backlog import replicate_version_change
 from metaraft.state.rewrite_queue import (
+    discard_unfinished_rewrite,
     put_rewrite_progress,
     read_rewrite_progress,
-    release_draft,
     update_rewrite_queue_entry,
-    with_rewrite_obstacle,
+    with_rewrite_blocking_reason,
 )
 from metaraft.state.trash import add_trash, find_assembly, release_body
 from metaraft.state.uploads import NONCE_BYTES
@@ -114,10 +114,10 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
         return changes
     revision = counters.next_revision(space)
     write_references(counters, space, changes)
-    dropped = release_draft(counters, bucket, old) if draft is None else ()
+    dropped = discard_unfinished_rewrite(counters, bucket, old) if draft is None else ()
     restarted = (begun,) if begun is not None and not kept else ()
     add_trash(counters, space, revision, TrashRow(bucket.bucket_id, command.key, 0, restarted, dropped))
-    draft = draft or _begin_draft(counters, queued_version, command, revision)
+    draft = draft or _start_collecting_rewritten_parts(counters, queued_version, command, revision)
     references = kept + command.references
     head = replace(
         head,
@@ -140,7 +140,9 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
         replace(queued_version.queued, draft=draft),
     )
     put_rewrite_progress(
-        counters, bucket, with_rewrite_obstacle(counters, read_rewrite_progress(counters, bucket), command.epoch, "")
+        counters,
+        bucket,
+        with_rewrite_blocking_reason(counters, read_rewrite_progress(counters, bucket), command.epoch, ""),
     )
     return Done(revision)
 
@@ -214,7 +216,9 @@ def _plan_staged_references(
     return plan_new_references(counters, space, command.scheme, (added,), command.chunks)
 
 
-def _begin_draft(counters: Counters, queued_version: _QueuedVersion, command: StagePart, revision: int) -> RewriteDraft:
+def _start_collecting_rewritten_parts(
+    counters: Counters, queued_version: _QueuedVersion, command: StagePart, revision: int
+) -> RewriteDraft:
     """Create the draft that collects the new parts of a version.
 
     The draft inherits the nonce and the ASSEMBLY row of the upload that it replaces, so that a repeated request to
@@ -252,21 +256,23 @@ def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Resu
         bucket.space,
     )
     if command.encryption is not None and counters.state.level >= 4:
-        failed = check_lock_allows_key(counters.rows, counters.state, old.lock, command.encryption.key.name)
+        failed = check_lock_allows_encryption_key(counters.rows, counters.state, old.lock, command.encryption.key.name)
     if failed is not None:
         return failed
     revision, body = counters.next_revision(space), command.inline or old.body
     if queued.draft is not None:
         upload_id = queued.draft.upload_id
-        body = AssembledBody.from_part_heads(upload_id, [*read_part_heads(counters, space, upload_id).values()])
+        body = AssembledBody.from_parts_metadata(upload_id, [*read_parts_metadata(counters, space, upload_id).values()])
         if (
             failed := check_shared_chunks_durable(counters, bucket, iter_body_parts(counters, space, body))
         ) is not None:
-            _move_to_trash(counters, queued_version, revision, (), release_draft(counters, bucket, queued.draft))
+            _move_to_trash(
+                counters, queued_version, revision, (), discard_unfinished_rewrite(counters, bucket, queued.draft)
+            )
             update_rewrite_queue_entry(counters, bucket, row_key, queued, replace(queued, draft=None))
             return failed
         if isinstance(old.body, Parts):
-            body = _embed_draft_parts(counters, space, body)
+            body = _embed_rewritten_parts(counters, space, body)
         mark_backups_outdated(counters, space, old.revision)
     new = replace(old, body=body, encryption=command.encryption or old.encryption)
     if not new.ended:
@@ -278,7 +284,7 @@ def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Resu
     released = release_body(counters, space, old.body)
     _move_to_trash(counters, queued_version, revision, released.parts, released.rows)
     update_rewrite_queue_entry(counters, bucket, row_key, queued, None)
-    sums = with_rewrite_obstacle(counters, read_rewrite_progress(counters, bucket), command.epoch, "")
+    sums = with_rewrite_blocking_reason(counters, read_rewrite_progress(counters, bucket), command.epoch, "")
     put_rewrite_progress(counters, bucket, replace(sums, done=sums.done + 1, done_bytes=sums.done_bytes + old.size))
     return Done(revision)
 
@@ -300,7 +306,7 @@ def _check_rewrite_matches(queued_version: _QueuedVersion, command: Rewrite) -> 
     return None
 
 
-def _embed_draft_parts(counters: Counters, space: int, body: AssembledBody) -> Body:
+def _embed_rewritten_parts(counters: Counters, space: int, body: AssembledBody) -> Body:
     """Delete the separate rows of a version's rewritten parts, and return a body that stores these parts inside the
     version's row."""
     parts = tuple(iter_body_parts(counters, space, body))
@@ -335,7 +341,7 @@ def record_rewrite_error(counters: Counters, bucket: Bucket, command: RecordRewr
     if not command.key:
         sums = read_rewrite_progress(counters, bucket)
         put_rewrite_progress(
-            counters, bucket, with_rewrite_obstacle(counters, sums, command.epoch, message if sums.left else "")
+            counters, bucket, with_rewrite_blocking_reason(counters, sums, command.epoch, message if sums.left else "")
         )
         return Done(counters.revision(bucket.space))
     queued_version = _find_queued_version(counters, bucket, command.key, command.revision)
@@ -344,5 +350,5 @@ def record_rewrite_error(counters: Counters, bucket: Bucket, command: RecordRewr
     failed = replace(queued_version.queued, error=command.code[:_CODE_CHARACTERS_MAX] or "Unknown")
     update_rewrite_queue_entry(counters, bucket, queued_version.found.row_key, queued_version.queued, failed)
     sums = replace(read_rewrite_progress(counters, bucket), failure=f"{command.key}: {message}")
-    put_rewrite_progress(counters, bucket, with_rewrite_obstacle(counters, sums, command.epoch, ""))
+    put_rewrite_progress(counters, bucket, with_rewrite_blocking_reason(counters, sums, command.epoch, ""))
     return Done(counters.revision(bucket.space))

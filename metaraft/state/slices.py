@@ -48,7 +48,14 @@ from metaraft.rows.slices import (
     slices_of_epoch,
 )
 from metaraft.state.counters import Counters
-from metaraft.state.lease import WithEpoch, fenced_by_lease, grant_lease, invalid_steward_name, is_unexpired, read_lease
+from metaraft.state.lease import (
+    WithEpoch,
+    fenced_by_lease,
+    grant_lease,
+    invalid_steward_name,
+    is_lease_unexpired,
+    read_lease,
+)
 
 _RATE_CHARACTERS_MAX = 255
 _RESERVED_MS_MAX = 1 << 40
@@ -77,11 +84,11 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     held = {
         one.holder: one
         for one in shares.held
-        if _is_senders_share(one, command) or is_unexpired(counters, one.renewed_ms)
+        if _is_share_owned_by_sender(one, command) or is_lease_unexpired(counters, one.renewed_ms)
     }
     own, epoch = held.get(command.holder), shares.epoch
     # The command is delayed, or comes from another process with the same name, so it gets no work.
-    if own is not None and not _is_senders_share(own, command):
+    if own is not None and not _is_share_owned_by_sender(own, command):
         return ShareGranted(lease_epoch, NO_SHARE)
     if own is None and not lease_epoch and read_lease(counters).holder == command.holder:
         # The steward has restarted. It gets no work yet, because requests of its previous process may still be in
@@ -89,7 +96,11 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
         return ShareGranted(0, NO_SHARE)
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
-    fair = share.slices if _must_wait_for_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
+    fair = (
+        share.slices
+        if _must_wait_for_lease_holder(counters, [*held])
+        else _compute_fair_slice_assignment([*held.values()], own)
+    )
     if (fair or share.slices) and not command.is_working:
         share = Share(epoch + 1, fair)
         held[command.holder] = HeldShare(command.holder, share, now_ms)
@@ -131,7 +142,7 @@ def fenced_by_lease_or_share[C: WithEpoch](
     return apply_fenced
 
 
-def reserve_rate_time(counters: Counters, _space: int, command: ReserveRateLimitTime) -> Result:
+def reserve_rate_limit_time(counters: Counters, _space: int, command: ReserveRateLimitTime) -> Result:
     """Reserve the next free time span of a rate limit that all stewards share, and return how long the steward must
     wait for it.
 
@@ -146,7 +157,7 @@ def reserve_rate_time(counters: Counters, _space: int, command: ReserveRateLimit
     return TimeReserved(wait_ms)
 
 
-def replace_obstacle(counters: Counters, obstacles: BlockingReasons, epoch: int, text: str) -> BlockingReasons:
+def replace_blocking_reason(counters: Counters, obstacles: BlockingReasons, epoch: int, text: str) -> BlockingReasons:
     """Return `obstacles` with `text` as the reason why the work of the steward with this epoch is blocked.
 
     An empty `text` clears the reason. The reasons for the slices of other stewards are kept.
@@ -176,7 +187,7 @@ def _wake_idle_stewards(counters: Counters) -> bool:
     return held != shares.held or lease.renewed_ms > now_ms
 
 
-def _is_senders_share(one: HeldShare, command: RenewShare) -> bool:
+def _is_share_owned_by_sender(one: HeldShare, command: RenewShare) -> bool:
     return (one.holder, one.share.epoch) == (command.holder, command.epoch)
 
 
@@ -186,10 +197,10 @@ def _epoch_has_slices(counters: Counters, epoch: int) -> bool:
 
 def _must_wait_for_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:
     lease = read_lease(counters)
-    return lease.holder not in ("", *stewards) and is_unexpired(counters, lease.renewed_ms)
+    return lease.holder not in ("", *stewards) and is_lease_unexpired(counters, lease.renewed_ms)
 
 
-def _fair_slices(held: Sequence[HeldShare], own: HeldShare) -> int:
+def _compute_fair_slice_assignment(held: Sequence[HeldShare], own: HeldShare) -> int:
     """Return the slices (partitions of the background work) that a steward should be assigned next, as a bit mask. The
     steward keeps as many of its current slices as possible."""
     count = SLICES // len(held) + (held.index(own) < SLICES % len(held))

@@ -77,7 +77,7 @@ def share_upload_parts(counters: Counters, space: int, upload_id: bytes, source:
     known = counters.state.level >= 2 and (assembly.count == 1 or assembly.bucket_id == source.bucket_id)
     only = source.bucket_id if known and source.bucket_id == target.bucket_id else 0
     assembly = msgspec.structs.replace(assembly, bucket_id=only)
-    _set_assembly_count(counters, space, upload_id, assembly, assembly.count + 1)
+    _set_upload_reference_count(counters, space, upload_id, assembly, assembly.count + 1)
 
 
 def release_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
@@ -91,13 +91,15 @@ def release_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
             assembly = find_assembly(counters, space, upload_id)
             assert assembly is not None, "a version has its parts"
             if assembly.count > 1:
-                _set_assembly_count(counters, space, upload_id, assembly, assembly.count - 1)
+                _set_upload_reference_count(counters, space, upload_id, assembly, assembly.count - 1)
                 return ReleasedParts()
             counters.rows.delete(assembly_key(space, upload_id))
             return ReleasedParts(rows=(PartRows(upload_id),))
 
 
-def _set_assembly_count(counters: Counters, space: int, upload_id: bytes, assembly: UploadAssembly, count: int) -> None:
+def _set_upload_reference_count(
+    counters: Counters, space: int, upload_id: bytes, assembly: UploadAssembly, count: int
+) -> None:
     counters.rows.put(assembly_key(space, upload_id), encode_row(msgspec.structs.replace(assembly, count=count)))
 
 

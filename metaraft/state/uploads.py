@@ -37,8 +37,8 @@ from metaraft.state.classes import resolve_storage_class, update_class_counts
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
 from metaraft.state.locks import lock_for_new_version
-from metaraft.state.originals import resolve_original
-from metaraft.state.parts import OpenUpload, find_upload, read_part_heads
+from metaraft.state.originals import resolve_imported_version_identity
+from metaraft.state.parts import OpenUpload, find_upload, read_parts_metadata
 from metaraft.state.replication_backlog import check_replica_not_superseded, replication_state_for_origin
 from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
@@ -114,7 +114,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         return Failed("unavailable", "UploadChanged", message)
     if bool(command.list_tag) != (upload.encryption is not None):
         return refused("BadCommand", "an encrypted upload is completed with a tag, and a plain upload without one")
-    heads = read_part_heads(counters, bucket.space, upload.upload_id)
+    heads = read_parts_metadata(counters, bucket.space, upload.upload_id)
     for number in command.parts:
         if number not in heads:
             return refused("InvalidPart", f"the upload has no part {number}")
@@ -123,7 +123,9 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     newest = newest_version(counters, location)
     size = sum(heads[number].size for number in command.parts)
     if (original := command.original) is not None:
-        admitted = resolve_original(counters, location, newest, original, upload.origin, (size, command.etag))
+        admitted = resolve_imported_version_identity(
+            counters, location, newest, original, upload.origin, (size, command.etag)
+        )
         if isinstance(admitted, ObjectDone):
             delete_upload(counters, found)
         if not isinstance(admitted, OriginalAttributes):
@@ -142,7 +144,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         size=size,
         etag=command.etag,
         content_type=upload.content_type,
-        body=AssembledBody.from_part_heads(upload.upload_id, [heads[number] for number in command.parts]),
+        body=AssembledBody.from_parts_metadata(upload.upload_id, [heads[number] for number in command.parts]),
         headers=upload.headers,
         user_metadata=upload.user_metadata,
         checksums=command.checksums,
@@ -152,7 +154,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         acl=upload.acl,
         lock=lock_for_new_version(counters.state, bucket, upload.lock),
         replicas=replication_state_for_origin(upload.origin),
-        encryption=_completed_encryption(upload, command),
+        encryption=_encryption_of_completed_upload(upload, command),
         storage_class=upload.storage_class,
     )
     assembly = UploadAssembly(1, version.revision, properties_for_conditions(newest) is not None, bucket.versioning)
@@ -167,7 +169,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     return add_version(counters, location, newest, version, rows, converted=converted, original=original)
 
 
-def _completed_encryption(upload: Upload, command: CompleteUpload) -> Encryption | None:
+def _encryption_of_completed_upload(upload: Upload, command: CompleteUpload) -> Encryption | None:
     if upload.encryption is None:
         return None
     return msgspec.structs.replace(
@@ -234,5 +236,5 @@ def delete_upload(counters: Counters, found: OpenUpload) -> int:
 def _refund_parts_quota(counters: Counters, found: OpenUpload) -> None:
     """Subtract the parts of an upload that is being completed or aborted from the quota usage of its bucket."""
     if found.bucket.limited:
-        heads = read_part_heads(counters, found.bucket.space, found.upload.upload_id)
+        heads = read_parts_metadata(counters, found.bucket.space, found.upload.upload_id)
         counters.charge_quotas(found.bucket, -sum(head.size for head in heads.values()))

@@ -32,7 +32,7 @@ from metaraft.protocol.model import AssembledBody, Bucket, DeleteMarker, Parts, 
 from metaraft.protocol.new_ids import new_version_id
 from metaraft.protocol.originals import NULL_VERSION_ID, ORIGINALS_LEVEL, OriginalAttributes
 from metaraft.protocol.results import Failed, ObjectDone, refused
-from metaraft.protocol.rewrites import storage_goal, surely_meets_goal
+from metaraft.protocol.rewrites import is_certainly_in_target_format, storage_goal
 from metaraft.rows.bucket_snapshots.versions import HeadRevisions, must_preserve, preserved_version_key
 from metaraft.rows.bucket_snapshots.view import view_of_alias
 from metaraft.rows.encoding import encode_row
@@ -48,7 +48,7 @@ from metaraft.rows.schema import (
 )
 from metaraft.rows.version_ids import candidate_revisions, version_id_index_key
 from metaraft.state.bucket_snapshots.history import record_change_time
-from metaraft.state.bucket_snapshots.preserving import preserve_heads, preserve_version
+from metaraft.state.bucket_snapshots.preserving import preserve_current_and_null_revisions, preserve_version
 from metaraft.state.classes import update_class_counts
 from metaraft.state.conversion import start_version_conversion
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
@@ -341,7 +341,7 @@ def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoid
         record_change_time(counters, bucket, version.revision)
     replaced = _find_null_version(counters, location, newest) if newest and version.null else None
     if bucket.snapshot or bucket.history_ms:
-        _preserve_heads_if_needed(counters, location, newest, replaced, version.revision)
+        _preserve_current_and_null_if_needed(counters, location, newest, replaced, version.revision)
     released = _NOTHING_RELEASED
     if replaced is not None:
         assert replaced.version.lock is None or original, "with object lock, only an original makes a null version"
@@ -353,7 +353,7 @@ def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoid
     if bucket.replication or (newest and newest.version.replicas):
         version = replicate_new_version(counters, bucket, location.key, version, newest and newest.version, send=send)
     rows.insert(row_key, encode_row(version))
-    if not surely_meets_goal(bucket, version):
+    if not is_certainly_in_target_format(bucket, version):
         goal = storage_goal(bucket, version)
         if type(version.body) is not AssembledBody:
             converted = type(version.body) is not Parts or all(map(goal.has_target_scheme, version.body.parts))
@@ -401,7 +401,7 @@ def remove_version(
     if location.bucket.history_ms:
         record_change_time(counters, location.bucket, revision)
     if location.bucket.snapshot or location.bucket.history_ms:
-        _preserve_heads_if_needed(counters, location, newest, found, revision)
+        _preserve_current_and_null_if_needed(counters, location, newest, found, revision)
     released = _delete_version_row(counters, location, found, revision)
     if found.row_key != newest.row_key:
         if found.version.null:
@@ -420,7 +420,7 @@ def remove_version(
     return revision
 
 
-def _preserve_heads_if_needed(
+def _preserve_current_and_null_if_needed(
     counters: Counters, location: ObjectLocation, newest: VersionRow | None, ending: VersionRow | None, revision: int
 ) -> None:
     """Before a change, preserve which versions of a key are current and null (its `HeadRevisions`), if a snapshot read
@@ -437,7 +437,7 @@ def _preserve_heads_if_needed(
     if ends_older_null or rows.first(preserved_version_key(location.versions), preserved_version_key(stop)) is not None:
         null = _find_null_version(counters, location, newest)
         heads = HeadRevisions(*(0 if one is None else one.version.revision for one in (newest, null)))
-        preserve_heads(counters, bucket, location.versions, heads, revision)
+        preserve_current_and_null_revisions(counters, bucket, location.versions, heads, revision)
 
 
 def _delete_version_row(

@@ -289,12 +289,12 @@ class Applier:
             self.commit = index
             if (transaction := self._open) is not None:
                 try:
-                    if self._execute_newly_committed(transaction, self._report_results):
+                    if self._execute_newly_committed_entries(transaction, self._report_results):
                         return
                 except Exception as error:  # noqa: BLE001 - passed to the applier's task, which raises it
                     transaction.failure = error
                 self._open = None
-            self._wake()
+            self._wake_apply_loop()
             if index >= self.applied + LINGER_ENTRIES_MAX:
                 self._hurried.set()
 
@@ -310,7 +310,7 @@ class Applier:
         self._is_read = True
         if index > self.applied:
             self._read_to = max(self._read_to, index)
-            self._wake()
+            self._wake_apply_loop()
 
     async def wait_applied(self, index: int) -> None:
         """Wait until the entries up to `index` are applied, and skip their batching delay.
@@ -335,7 +335,7 @@ class Applier:
             self._resumed = None
             resumed.set()
 
-    def _wake(self) -> None:
+    def _wake_apply_loop(self) -> None:
         self._committed.set()
         if not self._wake_thread.is_set():
             self._wake_thread.set()
@@ -394,7 +394,7 @@ class Applier:
             thread = self._database.begin_in_thread() if is_alone or (stays_open and self._was_large) else None
             factor = _SOLE_VOTER_OPEN_FACTOR if is_alone else 1
             self._report_results(entries, self._execute(entries))
-            if stays_open and self._execute_newly_committed(transaction, self._report_results):
+            if stays_open and self._execute_newly_committed_entries(transaction, self._report_results):
                 await self._keep_transaction_open(transaction, factor * self._open_s)
             await trio.lowlevel.cancel_shielded_checkpoint()  # yields, so that the responses are sent before the commit
             commit = partial(
@@ -466,7 +466,7 @@ class Applier:
             return False
         return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
-    def _execute_newly_committed(
+    def _execute_newly_committed_entries(
         self, transaction: _Transaction, report: _ReportResults, *, is_in_thread: bool = False
     ) -> bool:
         """Execute the object writes that have been committed meanwhile in the open transaction. Return whether it may
@@ -491,7 +491,7 @@ class Applier:
         until = time.monotonic() + self._open_s
         while stays_open and time.monotonic() < until:
             self._wake_thread.clear()
-            if stays_open := self._execute_newly_committed(transaction, report, is_in_thread=True):
+            if stays_open := self._execute_newly_committed_entries(transaction, report, is_in_thread=True):
                 self._wake_thread.wait(until - time.monotonic())
         self.latency.call_and_measure(self._commit, min(transaction.slices, _SYNCS_PER_COMMIT_MAX))
 

@@ -34,7 +34,7 @@ from metaraft.journal.preallocation import Preallocation, can_preallocate
 from metaraft.protocol.messages import SetHashAtIndex
 from metaraft.query import dispatch
 from metaraft.query.dispatch import QueryAnswer
-from metaraft.raft.history import Landmark, update_landmarks
+from metaraft.raft.history import Landmark, update_entry_fingerprints
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, is_command_batch
 from metaraft.rows.cold_pages import MayBlock, PageFaultTracker, ReadTransactionRunner
@@ -188,7 +188,7 @@ class Store:
         # Space that an earlier process has preallocated is still available, except for holes in the file.
         self._preallocated_end = min(found.st_size, found.st_blocks * 512)
         self._applied_at = time.monotonic()
-        applied = self._load_machine()
+        applied = self._load_state_machine()
         self.applied = applied.index
         """Index of the last entry whose effects are visible to readers."""
         self._term = applied.term
@@ -199,7 +199,7 @@ class Store:
         """The wall-clock time at which the last scrub finished, or 0. Each commit stores it."""
         with self.reader() as rows:
             self._cluster_id = inspect.read_database_identity(rows, directory).cluster_id
-            self.landmarks = inspect.read_landmarks(rows, self._cluster_id)
+            self.landmarks = inspect.read_entry_fingerprints(rows, self._cluster_id)
             """Fingerprints of some applied log entries, used to recognize a forked cluster
             (`metaraft.raft.history`)."""
         self.hash_points: tuple[SetHashAtIndex, ...] = ()
@@ -208,7 +208,7 @@ class Store:
         self.scrub = Scrub(tree, self._read_ahead, directory, applied)
         self._refresh_cached_state()
 
-    def _load_machine(self) -> AppliedRow:
+    def _load_state_machine(self) -> AppliedRow:
         """Create the state machine from the last committed rows."""
         with translate_lmdb_errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
             rows = GapVerifyingRows(txn, 0, GapVerifier(self._tree, self._tree.read_root(txn.id() - 1)))
@@ -220,7 +220,7 @@ class Store:
         return applied
 
     @contextlib.contextmanager
-    def _guard_write_errors(self) -> Iterator[None]:
+    def _disable_writes_on_error(self) -> Iterator[None]:
         """Wrap a write transaction, so that any error other than a full disk prevents all later writes."""
         self._failed = True
         try:
@@ -229,7 +229,7 @@ class Store:
         except OSError as error:
             self.is_map_full = isinstance(error, MapFull)
             if error.errno in DISK_FULL_ERRNOS:
-                self._load_machine()
+                self._load_state_machine()
             raise
 
     @classmethod
@@ -377,12 +377,12 @@ class Store:
         if self._failed and begun is None:
             raise OSError("the database accepts no more changes because of an earlier failure")
         if begun is None:
-            with self._guard_write_errors():
+            with self._disable_writes_on_error():
                 begun = self._begin_transaction()
         try:
             results = [self._execute_entry(begun, entry) for entry in entries]
         except BaseException:
-            with self._guard_write_errors():
+            with self._disable_writes_on_error():
                 self._abort(begun.txn)
                 raise
         self._open = begun
@@ -393,7 +393,7 @@ class Store:
         if entry.index <= begun.applied:
             return results
         assert entry.index == begun.applied + 1, "entries must be applied in order, without a gap"
-        begun.landmarks = update_landmarks(begun.landmarks, begun.term, entry)
+        begun.landmarks = update_entry_fingerprints(begun.landmarks, begun.term, entry)
         begun.applied, begun.term = entry.index, entry.term
         if isinstance(entry, DecodedEntry):
             results = self._machine.apply(entry.batch)
@@ -415,7 +415,7 @@ class Store:
         """
 
         def begin() -> None:
-            with self._guard_write_errors():
+            with self._disable_writes_on_error():
                 self._open = self._begin_transaction()
             self._is_in_thread = True
 
@@ -449,11 +449,11 @@ class Store:
         """
         assert self._open is not None, "commit was called without an open transaction"
         done, self._open = self._open, None
-        with self._guard_write_errors():
+        with self._disable_writes_on_error():
             try:
                 if done.applied != self.applied:
                     self._machine.flush()
-                    bookmark = self.scrub.make_bookmark(done.rows.changes, done.applied, done.rows.set_hash)
+                    bookmark = self.scrub.build_saved_progress(done.rows.changes, done.applied, done.rows.set_hash)
                     bookkeeping = min(self.acknowledged, done.applied), self.verified_ms, bookmark
                     _write_applied_row(done.rows, done.applied, done.term, *bookkeeping)
                 if done.landmarks is not self.landmarks:
@@ -462,7 +462,7 @@ class Store:
                 done.txn.abort()
                 raise
             self.spools.record_transaction(done.txn.id(), done.rows.changes)
-            self.scrub.commit_and_track(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
+            self.scrub.commit_and_track_changes(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
         self._set_hash, self._term, self.landmarks = done.rows.set_hash, done.term, done.landmarks
         self.hash_points = (*self.hash_points, *done.points)[-HASH_POINTS_PER_REPORT:]
         self._refresh_cached_state()

@@ -75,7 +75,7 @@ class DivergenceDetector:
             if len(set(hashes.values())) <= 1:
                 self._differs_since.pop(index, None)
 
-    def add_hash_points(self, slot: int, points: Iterable[SetHashAtIndex], now: float) -> None:
+    def add_row_checksums(self, slot: int, points: Iterable[SetHashAtIndex], now: float) -> None:
         for point in points:
             hashes = self._known.setdefault(point.index, {})
             hashes[slot] = point.set_hash
@@ -87,26 +87,26 @@ class DivergenceDetector:
             del self._known[index]
             self._differs_since.pop(index, None)
 
-    def decide_dispute(self, now: float) -> Divergence | None:
+    def resolve_checksum_mismatch(self, now: float) -> Divergence | None:
         """On the leader, return the newest checksum mismatch that can be decided now, or None. Also store it with
-        `set_dispute`."""
+        `set_checksum_mismatch`."""
         for index in sorted(self._differs_since, reverse=True):
             hashes = self._known[index]
             most = max(Counter(hashes.values()).values())
             waited = now - self._differs_since[index] >= DISPUTE_TIMEOUT_S
             if most >= self._majority or self._slots <= hashes.keys() or waited:
                 dispute = Divergence(index, dict(hashes))
-                self.set_dispute(dispute, self._slot)
+                self.set_checksum_mismatch(dispute, self._slot)
                 return dispute
         return None
 
-    def set_dispute(self, dispute: Divergence | None, leader: int) -> None:
+    def set_checksum_mismatch(self, dispute: Divergence | None, leader: int) -> None:
         """Store the checksum mismatch that the leader reports, together with the checksum that counts as correct."""
         right = None if dispute is None else dispute.correct_hash(leader, self._majority)
         if dispute is not None and right is not None:
             self._dispute = (dispute, right)
 
-    def find_own_difference(self) -> Difference | None:
+    def find_own_row_difference(self) -> Difference | None:
         """Return the difference that requires this member to stop, or None if its rows are not known to be wrong."""
         if self._dispute is None:
             return None
@@ -125,10 +125,10 @@ class DivergenceDetector:
         return {
             slot: describe_difference(dispute, slot, found, right, self._majority).text
             for slot, found in sorted(dispute.hashes.items())
-            if slot in self._slots and found != right and not self._agrees_after(slot, dispute.index)
+            if slot in self._slots and found != right and not self._checksums_agree_after(slot, dispute.index)
         }
 
-    def _agrees_after(self, slot: int, index: int) -> bool:
+    def _checksums_agree_after(self, slot: int, index: int) -> bool:
         mine = self._slot
         later = (hashes for at, hashes in self._known.items() if at > index and slot in hashes and mine in hashes)
         return any(hashes[slot] == hashes[mine] for hashes in later)

@@ -113,7 +113,7 @@ def read_applied(rows: Reader) -> AppliedRow:
     return _decode_applied(row)
 
 
-def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
+def read_entry_fingerprints(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
     """Read the stored landmarks (fingerprints of log entries). Raises Corrupt (RowRot) if their row is damaged.
 
     A restored cluster begins a new history, so landmarks that were stored under another cluster id are ignored.
@@ -122,12 +122,12 @@ def read_landmarks(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
     return landmarks if owner == cluster_id else ()
 
 
-def read_landmarks_with_applied(rows: Reader, stored: DatabaseIdentity) -> tuple[Landmark, ...]:
+def read_fingerprints_including_last_applied(rows: Reader, stored: DatabaseIdentity) -> tuple[Landmark, ...]:
     """Return the stored landmarks (fingerprints of log entries), followed by one for the last applied entry.
 
     Raises Corrupt (RowRot) if their row is damaged.
     """
-    return (*read_landmarks(rows, stored.cluster_id), Landmark(stored.index, stored.term))
+    return (*read_entry_fingerprints(rows, stored.cluster_id), Landmark(stored.index, stored.term))
 
 
 def verify_all_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:

@@ -240,7 +240,9 @@ def _keys_for_add_holders(_: _KeyLookupContext, space: int, command: AddHolders)
     return _chunk_keys(space, command.scheme, command.chunks)
 
 
-def _keys_for_dereference(planning: _KeyLookupContext, space: int, command: ReleaseChunkReferences) -> list[bytes]:
+def _keys_for_release_references(
+    planning: _KeyLookupContext, space: int, command: ReleaseChunkReferences
+) -> list[bytes]:
     keys = planning.trashed.setdefault(space, _trashed_chunk_keys(planning.rows, space))
     return [*islice(keys, min(max(command.limit, 1), ROWS_MAX))]
 
@@ -279,7 +281,7 @@ _KEY_FUNCTIONS: dict[type[msgspec.Struct], Callable[[_KeyLookupContext, int, Any
     DeleteObjects: _keys_for_deletions,
     ApplyExpiries: _keys_for_deletions,
     AddHolders: _keys_for_add_holders,
-    ReleaseChunkReferences: _keys_for_dereference,
+    ReleaseChunkReferences: _keys_for_release_references,
     MarkGarbage: _keys_for_mark_garbage,
     DropGarbage: _keys_for_drop_garbage,
 }

@@ -30,7 +30,7 @@ import trio
 
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Corrupt
-from cluster.idle import wait_awake
+from cluster.idle import wait_until_drives_in_use
 from metaraft.rows import cold_pages
 from metaraft.rows.checksums import SET_HASH_MODULUS, append_checksum, row_hash, verify_and_strip_checksum
 from metaraft.rows.lmdb import DATA_FILE, iter_verified_rows, translate_lmdb_errors
@@ -110,8 +110,8 @@ def _sum_changes_in_range(changes: Sequence[RowChange], start: bytes, stop: byte
 
 
 class Scrub:
-    """Scrubs one database repeatedly. The writer calls `commit_and_track`, and one other thread calls
-    `scrub_next_piece`."""
+    """Scrubs one database repeatedly. The writer calls `commit_and_track_changes`, and one other thread calls
+    `scrub_next_rows`."""
 
     def __init__(self, tree: Tree, read_ahead: ReadAhead, path: Path, applied: AppliedRow) -> None:
         self._tree = tree
@@ -135,7 +135,9 @@ class Scrub:
         so it does not lengthen the following pause."""
         self.is_continued = False
         """Whether the latest scrub was begun by an earlier process and resumed by this one."""
-        valid = [one for one in (applied.bookmark, self._read_bookmark_file()) if one and self._is_bookmark_valid(one)]
+        valid = [
+            one for one in (applied.bookmark, self._read_progress_file()) if one and self._is_saved_progress_valid(one)
+        ]
         if bookmark := max(valid, key=lambda one: (one.began_ms, one.place), default=None):
             self._tally = ScrubChecksum(bookmark.place, bookmark.rows, int.from_bytes(bookmark.total))
             self._began_ms, self._began_at = bookmark.began_ms, time.monotonic() - bookmark.took_ms / 1000
@@ -155,15 +157,15 @@ class Scrub:
             return max(self._took_s, running_s if self._took_s else 0.0)
         return running_s * max(1.0, rows / max(1, self.rows))
 
-    def make_bookmark(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
+    def build_saved_progress(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
         """Return the scrub's progress, to be stored in the transaction whose `changes` lead to `index` and `set_hash`.
 
         Return None unless a long scrub is running.
         """
         with self._lock:
-            return self._make_bookmark_locked(changes, index, set_hash)
+            return self._build_saved_progress_locked(changes, index, set_hash)
 
-    def commit_and_track(
+    def commit_and_track_changes(
         self, commit: Callable[[], None], changes: Sequence[RowChange], index: int, set_hash: int
     ) -> None:
         """Call `commit` under the scrub's lock, and add the transaction's `changes` to the scrub's sum. Blocks.
@@ -181,7 +183,7 @@ class Scrub:
         with self._reading:
             self._tree, self._read_ahead = tree, read_ahead
 
-    def scrub_next_piece(self, seconds: float) -> bool:
+    def scrub_next_rows(self, seconds: float) -> bool:
         """Verify the next rows for about `seconds`, and return whether the scrub is complete. Blocks; call it in a
         thread.
 
@@ -209,7 +211,7 @@ class Scrub:
             if position is None:
                 self._finish_scrub()
             is_unstored = time.monotonic() >= self._stored_at + BOOKMARK_INTERVAL_S
-            bookmark = self._make_bookmark_locked((), self._index, self._set_hash) if is_unstored else None
+            bookmark = self._build_saved_progress_locked((), self._index, self._set_hash) if is_unstored else None
         with suppress(OSError):  # on a full or read-only drive, only the saved progress is lost
             if bookmark is not None:
                 self._has_file = True
@@ -239,7 +241,9 @@ class Scrub:
     def _running_s(self) -> float:
         return time.monotonic() - self._began_at if self._tally.position else 0.0
 
-    def _make_bookmark_locked(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
+    def _build_saved_progress_locked(
+        self, changes: Sequence[RowChange], index: int, set_hash: int
+    ) -> ScrubBookmark | None:
         tally, running_s = self._tally, self._running_s()
         if not tally.position or running_s < BOOKMARK_INTERVAL_S:
             return None
@@ -247,7 +251,7 @@ class Scrub:
         sums = set_hash_to_bytes(set_hash), tally.position, tally.rows, set_hash_to_bytes(tally.set_hash_after(changes))
         return ScrubBookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
 
-    def _is_bookmark_valid(self, bookmark: ScrubBookmark) -> bool:
+    def _is_saved_progress_valid(self, bookmark: ScrubBookmark) -> bool:
         """Return whether saved scrub progress is recent enough and matches this database's file and state.
 
         The inode is compared because a copy of a database contains the saved progress of its source.
@@ -261,7 +265,7 @@ class Scrub:
             return (self._path / DATA_FILE).stat().st_ino
         return 0
 
-    def _read_bookmark_file(self) -> ScrubBookmark | None:
+    def _read_progress_file(self) -> ScrubBookmark | None:
         with suppress(OSError, Corrupt, *UNDECODABLE):
             stored = (self._path / BOOKMARK_FILE).read_bytes()
             self._has_file = True
@@ -301,9 +305,9 @@ async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) 
         while not is_complete:
             step = trio.current_time()
             with translate_disk_errors():
-                is_complete = await trio.to_thread.run_sync(scrub.scrub_next_piece, PIECE_S, limiter=thread)
+                is_complete = await trio.to_thread.run_sync(scrub.scrub_next_rows, PIECE_S, limiter=thread)
             await trio.sleep(PAUSE_FACTOR * max(0.0, trio.current_time() - step - scrub.waited_s))
         done()
         if not scrub.is_continued:
             await trio.sleep_until(began + every_s)
-            await wait_awake()
+            await wait_until_drives_in_use()

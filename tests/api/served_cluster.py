@@ -6,14 +6,14 @@ from functools import partial
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 
 @asynccontextmanager
-async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> AsyncIterator[Access]:
+async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> AsyncIterator[ConnectionSettings]:
     """The endpoint of the object port, or of the operator port, and the root key."""
     bound = bind("127.0.0.1:0", shared=False)
     apps = cluster.apps
@@ -26,5 +26,5 @@ async def served(cluster: WholeCluster, *, operator: bool = False, tls=None) -> 
             await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
         else:
             await nursery.start(start, "own", apps.object, [listener], apps.connections, apps.ids)
-        yield Access(f"{'https' if tls else 'http'}://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
+        yield ConnectionSettings(f"{'https' if tls else 'http'}://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
         nursery.cancel_scope.cancel()

@@ -228,7 +228,7 @@ def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     switched = ClusterKeys(bytes(32), None, (PreviousKey(bytes([1] * 32), datetime.now(UTC)),)).encode()
     file.write_bytes(switched)
     answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
-    monkeypatch.setattr(cluster_key, "_with_metadata", lambda *_: next(answers))
+    monkeypatch.setattr(cluster_key, "_run_with_metadata_client", lambda *_: next(answers))
     monkeypatch.setattr(cluster_key, "wait_until_keys_loaded", lambda _config: None)
     done = CliRunner().invoke(main, ["cluster-key", "rotate", "--dir", str(tmp_path)])
     assert (done.exit_code, "3 more secret keys" in done.output) == (0, True), done.output

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 import trio
 
-from api.app import Apps, compose
+from api.app import ApiComponents, build_api_process
 from api.process import start_services
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
@@ -52,7 +52,9 @@ TIMINGS = {"reconnect_s": 0.1, "failed_login_s": 0.0, "metadata_deadline_s": 30.
 class WholeCluster:
     """The cluster. A call goes straight to the object app's ASGI interface."""
 
-    def __init__(self, config: Config, apps: Apps, nursery: trio.Nursery, memory: MemoryMember | None = None) -> None:
+    def __init__(
+        self, config: Config, apps: ApiComponents, nursery: trio.Nursery, memory: MemoryMember | None = None
+    ) -> None:
         self.config = config
         self.apps = apps
         self._nursery = nursery
@@ -285,7 +287,7 @@ async def running_cluster(
             memory.restore()
         for member in config.member[:members]:
             create_member_files(config, member)
-        apps = compose(
+        apps = build_api_process(
             config, "api-1", NodeIdentity(config.cluster_id, "api-1"), Credentials(ACCESS, SECRET), CLUSTER_KEY
         )
         async with trio.open_nursery() as nursery:
@@ -320,10 +322,10 @@ def refused(answer: HttpResponse, status: int, code: str) -> dict[str, object]:
     return error
 
 
-async def start_api(cluster: WholeCluster, name: str) -> Apps:
+async def start_api(cluster: WholeCluster, name: str) -> ApiComponents:
     """Start an additional API of a cluster that was configured with `apis`. It ends with the cluster."""
     me = NodeIdentity(cluster.config.cluster_id, name)
-    apps = compose(cluster.config, name, me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
+    apps = build_api_process(cluster.config, name, me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
     await start_services(cluster._nursery, apps, cluster.config, me)
     await apps.nodes.wait_for_first_status()
     return apps

@@ -73,7 +73,10 @@ def test_a_chunk_that_exists_again_is_not_restored_and_foreign_files_stay_in_the
     (hour / "letter").write_text("x")
     (tmp_path / "disk" / "trash" / "note").write_text("x")
     assert adopt(tmp_path / "disk", NEW) == AdoptedDisk(DISK, CLUSTER, 3, taken_back=1)
-    assert sorted(path.name for path in hour.iterdir()) == [layout.flat_file_name(name(DELETED)), "letter"]
+    assert sorted(path.name for path in hour.iterdir()) == [
+        layout.trash_or_quarantine_file_name(name(DELETED)),
+        "letter",
+    ]
 
 
 def test_an_adopted_disk_deletes_nothing_until_the_horizon_has_passed_the_restore(tmp_path: Path) -> None:

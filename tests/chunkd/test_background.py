@@ -77,7 +77,7 @@ async def test_a_wait_for_the_budget_delays_no_client(tmp_path, budgets, size):
     old, new = random_bytes(size), random_bytes(size)
     async with daemon(config) as (client, _):
         old_id, (new_id, hashes) = await put(client, old), compute_id_and_hashes(new)
-        async with trio.open_nursery() as nursery, budgets[0].take_turn():
+        async with trio.open_nursery() as nursery, budgets[0].reserve_time_slice():
             nursery.start_soon(lambda: client.put(new_id, hashes, new, seen=1, deadline=soon(), background=True))
             nursery.start_soon(read_in_background, client, old_id, 0, size)
             await until(lambda: budgets[0]._turns.statistics().tasks_waiting >= 2)
@@ -93,8 +93,8 @@ async def test_a_copy_without_budget_is_refused_as_overloaded(tmp_path, monkeypa
     config = make_config(tmp_path, nodes=2)
     async with daemon(config) as (source, _), daemon(config, number=2) as (target, store):
         ids = [await put(source, data) for data in (b"a", b"b")]
-        turn = budgets[busy].take_turn
-        monkeypatch.setattr(budgets[busy], "take_turn", lambda until: turn(until - 30))
+        turn = budgets[busy].reserve_time_slice
+        monkeypatch.setattr(budgets[busy], "reserve_time_slice", lambda until: turn(until - 30))
         async with turn():
             for some in (ids, ids[:1]):
                 assert codes(await target.copy_many(some, source, 1, deadline=soon(30))) == ["Overloaded"] * len(some)

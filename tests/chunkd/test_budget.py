@@ -24,10 +24,10 @@ async def hold(context, seconds=math.inf):
 async def test_a_disk_that_hangs_does_not_pass_for_a_busy_one(autojump_clock):
     budget = DiskBudget()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(hold, budget.take_turn(), 2 * STALLED_S)
+        nursery.start_soon(hold, budget.reserve_time_slice(), 2 * STALLED_S)
         await wait_all_tasks_blocked()
         with pytest.raises(Unavailable) as busy:
-            await hold(budget.take_turn(STALLED_S))
+            await hold(budget.reserve_time_slice(STALLED_S))
         with pytest.raises(Unavailable) as stalled:
             await hold(budget.admit_transfer("in", math.inf))
     assert (busy.value.code, stalled.value.code) == ("Overloaded", "DiskStalled")
@@ -48,9 +48,9 @@ async def test_each_direction_has_its_own_bounded_queue(nursery):
 
 async def test_a_turn_yields_to_a_client_that_came_after_the_last_turn(autojump_clock):
     budget = DiskBudget()
-    await hold(budget.take_turn(), 1)
+    await hold(budget.reserve_time_slice(), 1)
     with budget.client_waiting():
-        await hold(budget.take_turn(), 0)
+        await hold(budget.reserve_time_slice(), 0)
     assert trio.current_time() == 4
 
 

@@ -148,8 +148,8 @@ def unknown_method(*_: object) -> None:
     ("owner", "name", "value"),
     [
         pytest.param(Transfers, "put_shared_nowait", unknown_method, id="earlier release"),
-        pytest.param(Connection, "accept_files", lambda _: None, id="lost file"),
-        pytest.param(SendQueue, "maybe_send_file", lambda *_: False, id="full socket"),
+        pytest.param(Connection, "accept_file_descriptors", lambda _: None, id="lost file"),
+        pytest.param(SendQueue, "try_send_with_descriptor", lambda *_: False, id="full socket"),
         pytest.param(
             memory_budget, "scaled_bytes", lambda _share, most, least=0: least // 2 or most, id="little memory"
         ),

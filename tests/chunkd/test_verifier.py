@@ -61,7 +61,7 @@ class NoThreads:
         self.budget = DiskBudget()
 
     async def run_background(self, call, *arguments):
-        async with self.budget.take_turn():
+        async with self.budget.reserve_time_slice():
             began = module.time.monotonic()
             result = call(*arguments)
             await trio.sleep(module.time.monotonic() - began)

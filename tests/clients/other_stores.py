@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.errors import TrilithError
 from cluster.ports import free_loopback_ports
@@ -26,7 +26,7 @@ def _running(folder, port, *line, region="us-east-1", prepare=lambda: None, ca=N
     if not shutil.which(line[0]):
         pytest.skip(f"needs {line[0]} on PATH")
     url = f"https://localhost:{port}" if ca else f"http://127.0.0.1:{port}"
-    access, log = Access(url, ACCESS, SECRET, ca), folder / "log"
+    access, log = ConnectionSettings(url, ACCESS, SECRET, ca), folder / "log"
     environment = {"PATH": os.environ["PATH"], "HOME": str(folder), **variables}
 
     def stores():

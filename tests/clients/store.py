@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from chaos.harness.processes import ClusterProcesses
 from cluster import identity
@@ -57,7 +57,7 @@ class Store:
     down: list[str] = field(default_factory=list)
 
     @property
-    def access(self) -> Access:
+    def access(self) -> ConnectionSettings:
         """The HTTP endpoint and the root key."""
         return self.roles.access()
 

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from api.cli.importing import s3_command
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, s3_path
 from api.migration.importing import listing
 from api.migration.importing.settings import set_versioning
@@ -35,7 +35,7 @@ SMALL = ("a", "a-z", "photos-1", "photos.1", "photos/x", "photos/y/z", "photos0"
 class Other:
     name: str
     folder: Path
-    access: Access
+    access: ConnectionSettings
 
 
 @pytest.fixture(scope="module", params=["minio", "seaweedfs", "garage"])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from tests.api.protocols.iam.issuer import running_issuer, token_of
 from tests.clients.environments import program
@@ -42,7 +42,7 @@ def test_providers_are_added_shown_disabled_and_removed(url, tmp_path):
 
     def signs_in():
         query = f"Action=AssumeRoleWithWebIdentity&Version=2011-06-15&WebIdentityToken={token_of(issuer.url, aud='ci')}"
-        return Http(Access(url, "shop", "long-secret"))("POST", f"/?{query}", key=False).status == 200
+        return Http(ConnectionSettings(url, "shop", "long-secret"))("POST", f"/?{query}", key=False).status == 200
 
     with running_issuer() as issuer, Slapd(tmp_path) as slapd:
         keys = f"config_url={issuer.url}.well-known/openid-configuration client_id=ci client_secret=hush"
@@ -63,6 +63,6 @@ def test_providers_are_added_shown_disabled_and_removed(url, tmp_path):
         mc(line)
         mc("idp ldap policy attach here readwrite --user ann")
         mc("idp ldap accesskey create here ann --access-key annkey --secret-key long-enough")
-        assert Http(Access(url, "annkey", "long-enough")).s3("PUT", "/files").status == 200
+        assert Http(ConnectionSettings(url, "annkey", "long-enough")).s3("PUT", "/files").status == 200
         mc(f"admin config set here notify_redis address=127.0.0.1:{slapd.third_port} key=events")
         assert json.loads(mc("admin info here"))["info"]["sqsARN"] == ["arn:minio:sqs::_:redis"]

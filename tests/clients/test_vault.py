@@ -294,7 +294,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
             await vault_state._store_shared_state(
                 meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultSharedState()
             )
-            await Rewrapping(apps.meta, apps.keys, timings).add_missing_samples()
+            await Rewrapping(apps.meta, apps.keys, timings).add_missing_wrapped_key_samples()
 
         assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: the Vault key 'pay' does not")
         assert (await get(keyed.root, "pay"), await get(keyed.root, "other")) == (UNUSABLE, "")

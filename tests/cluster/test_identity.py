@@ -29,7 +29,7 @@ from cluster.identity import (
     read_credentials,
 )
 from cluster.rpc.frames import HELLO_BYTES_MAX, PROTOCOL_VERSION, Kind, decode_error, encode
-from cluster.rpc.handshake import Hello, client_handshake, hello_refusal, receive_frame
+from cluster.rpc.handshake import Hello, client_handshake, reason_to_reject_hello, receive_frame
 from cluster.rpc.server import Channel, Service, TransferPool
 from cluster.rpc.sockets import dial, open_listener
 from cluster.rpc.streams import Connection
@@ -71,12 +71,12 @@ async def test_a_hello_that_does_not_match_is_refused_with_the_reason(hello: Hel
 
 def test_a_matching_hello_is_accepted_also_from_a_newer_node() -> None:
     me = NodeIdentity(CLUSTER, "server")
-    assert hello_refusal(HELLO, "test", me, None) is None
-    assert hello_refusal(changed(protocol_max=99), "test", me, "client") is None
+    assert reason_to_reject_hello(HELLO, "test", me, None) is None
+    assert reason_to_reject_hello(changed(protocol_max=99), "test", me, "client") is None
 
 
 def test_a_name_that_the_certificate_does_not_have_is_refused() -> None:
-    refused = hello_refusal(HELLO, "test", NodeIdentity(CLUSTER, "server"), "another")
+    refused = reason_to_reject_hello(HELLO, "test", NodeIdentity(CLUSTER, "server"), "another")
     assert refused is not None
     assert refused.code == "WrongName"
 

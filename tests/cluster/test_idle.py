@@ -15,9 +15,9 @@ from cluster.idle import (
     DRIFT_SHARE_MAX,
     IDLE_CHECK_INTERVAL_S,
     TICK_S,
-    allow_idling,
     is_idle,
     record_activity,
+    run_idle_tracker,
     sleep_until_poll,
     sleep_while_idle,
 )
@@ -32,7 +32,7 @@ def idling(tmp_path, monkeypatch):
     async def become_idle():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
-                allow_idling, SimpleNamespace(base=tmp_path, path=tmp_path.joinpath, identity=Identity())
+                run_idle_tracker, SimpleNamespace(base=tmp_path, path=tmp_path.joinpath, identity=Identity())
             )
             await trio.sleep(3.5 * TICK_S)
             assert is_idle()
@@ -76,7 +76,7 @@ async def test_an_idle_process_sleeps_until_midnight_or_use(autojump_clock, idli
         assert not idle.is_asleep()
         await trio.sleep(idle.SLEEP_AFTER_S)
         assert idle.is_asleep()
-        await idle.wait_awake()
+        await idle.wait_until_drives_in_use()
         assert 400 <= trio.current_time() <= 400 + IDLE_CHECK_INTERVAL_S
         await trio.sleep(idle.AWAKE_AFTER_MIDNIGHT_S + TICK_S)
         assert idle.is_asleep()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.cli.events.targets import credentials_body
+from api.cli.events.targets import credential_request_fields
 from api.cli.importing.s3_command import other_store_access
 from api.client.encryption import customer_key_headers
 from cluster.input_files import UnusableFile, read_bytes, read_secret
@@ -14,7 +14,7 @@ from cluster.text import decode_json
 def test_secrets_are_the_same_from_every_editor(tmp_path, encoding, form):
     file = tmp_path / "secret"
     file.write_bytes(form.format("open sésame").encode(encoding))
-    assert credentials_body(None, str(file), None, None, None) == {"secret": "open sésame"}
+    assert credential_request_fields(None, str(file), None, None, None) == {"secret": "open sésame"}
     file.write_bytes(form.format("access\r\nsecret").encode(encoding))
     access = other_store_access("http://127.0.0.1:1", str(file))
     assert (access.access_key, access.secret_key) == ("access", "secret")

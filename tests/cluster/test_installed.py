@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from cluster.installed import VersionReplaced, guard_imports, is_version_replaced, record_packages
+from cluster.installed import VersionReplaced, guard_imports, is_version_replaced, record_package_install_times
 
 
 @pytest.mark.parametrize("install", [os.unlink, lambda file: os.utime(file, (1, 1))])
@@ -33,7 +33,7 @@ def test_a_fork_keeps_what_its_parent_knows_of_the_packages(tmp_path, monkeypatc
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
     guard_imports(sys.exit)
     importlib.import_module(module.stem)
-    record_packages()
+    record_package_install_times()
     os.utime(module, (1, 1))
     guard_imports(sys.exit)
     assert is_version_replaced()

@@ -6,7 +6,7 @@ import pytest
 
 from cluster import machine
 from cluster.limits import GIB, MIB, Limits
-from cluster.memory import ROLES_VARIABLE, MemoryBudget, idle_bytes, minimum_limit_bytes
+from cluster.memory import ROLES_VARIABLE, MemoryBudget, idle_memory_bytes, minimum_limit_bytes
 
 
 def roles(members=1, disks=1, apis=1):
@@ -25,7 +25,7 @@ def test_the_parts_of_all_processes_fit_the_limit(monkeypatch, host):
     limit = minimum_limit_bytes(host)
     parts = [budget_of(monkeypatch, role, limit, host).own_bytes for role in host]
     assert min(parts) > 0
-    assert idle_bytes(host) + sum(parts) < limit
+    assert idle_memory_bytes(host) + sum(parts) < limit
 
 
 @pytest.mark.parametrize("limit", [None, 4 * GIB])

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.protocols.iam.sts.web_identity import fetch
 from api.runtime.server.audit_log import _post_to_webhook
@@ -20,7 +20,7 @@ __all__ = ["server"]  # a fixture
 
 
 def call(url, ca_file=None):
-    with Client(Access(url, "AK", "SK", ca_file), attempts=1) as client:
+    with Client(ConnectionSettings(url, "AK", "SK", ca_file), attempts=1) as client:
         client.call("GET", "/").body()
 
 

@@ -84,7 +84,10 @@ SINCE = datetime(2026, 12, 20, 16, 40, tzinfo=UTC)
 def test_the_first_key_encrypts_and_all_decrypt() -> None:
     old, both, new = Sealer(OLD), Sealer(NEW, OLD), Sealer(NEW)
     assert both.unseal(old.seal("secret", "AK"), "AK") == new.unseal(both.seal("secret", "AK"), "AK") == "secret"
-    assert (both.is_current(old.seal("s", "AK")), both.is_current(new.seal("s", "AK"))) == (False, True)
+    assert (
+        both.is_encrypted_with_current_key(old.seal("s", "AK")),
+        both.is_encrypted_with_current_key(new.seal("s", "AK")),
+    ) == (False, True)
     assert both.matches_keyed_hash("secret", old.keyed_hash("secret"))
     assert both.matches_keyed_hash("secret", both.keyed_hash("secret"))
     assert not new.matches_keyed_hash("secret", old.keyed_hash("secret"))

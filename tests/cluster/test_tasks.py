@@ -10,7 +10,7 @@ from cluster.errors import Refused
 from cluster.tasks import (
     in_thread,
     leaf_exceptions,
-    move_on_after_running,
+    move_on_after_unfrozen_time,
     open_first_error_nursery,
     open_unwrapping_nursery,
 )
@@ -90,7 +90,7 @@ async def test_a_cancel_hides_the_refusal_of_a_call_but_not_a_defect():
 
 
 async def test_a_pause_does_not_use_up_the_time_of_a_last_step_such_as_the_audit_logs(autojump_clock):
-    with move_on_after_running(1) as scope:
+    with move_on_after_unfrozen_time(1) as scope:
         await trio.sleep(0.1)
         autojump_clock.jump(60)
         resumed = trio.current_time()

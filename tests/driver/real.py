@@ -19,7 +19,7 @@ from cluster.errors import Refused
 from cluster.local.sections import edit_config
 from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from tests.driver.server import Server
 from tests.folders import short_folder
 from tests.long_timeouts import use_long_timeouts
@@ -89,7 +89,9 @@ class RealServer(Server):
 
     def pids(self):
         """The supervisor is the first."""
-        files = sorted(active_folder(self.folder).glob("run/*.pid"), key=lambda file: file.stem != "supervisor")
+        files = sorted(
+            work_folder_if_running(self.folder).glob("run/*.pid"), key=lambda file: file.stem != "supervisor"
+        )
         return {file.stem: pid for file in files if (pid := read_pid(file))}
 
     def signal(self, name, number=signal.SIGKILL):

@@ -5,7 +5,7 @@ import signal
 from contextlib import ExitStack, contextmanager, suppress
 from http.client import HTTPException
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.driver.commands import Running, spawn, trilith, wait
 from tests.driver.http import Http
 
@@ -111,13 +111,15 @@ class Server:
         Raises OSError if the folder has no key or no endpoints.
         """
         if self.command:
-            return Http(Access(f"http://{self.address}:{self.ports[operator]}", *self.site.key), self.site.outside)
+            return Http(
+                ConnectionSettings(f"http://{self.address}:{self.ports[operator]}", *self.site.key), self.site.outside
+            )
         endpoints = json.loads((self.folder / "endpoints.json").read_text())
-        return Http(Access(endpoints["operator" if operator else "object"], *self.root_key()), self)
+        return Http(ConnectionSettings(endpoints["operator" if operator else "object"], *self.root_key()), self)
 
     def https(self, ca_cert, key=None):
         """A remote client of the public port, which trusts only the certificate CA in a file."""
-        access = Access(f"https://{self.address}:9000", *key or self.root_key(), ca_file=str(ca_cert))
+        access = ConnectionSettings(f"https://{self.address}:9000", *key or self.root_key(), ca_file=str(ca_cert))
         return Http(access, self.site.outside)
 
     def root_key(self):

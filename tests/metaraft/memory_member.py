@@ -103,7 +103,7 @@ class MemoryMember:
 
     def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._reads.add(query, reply, deadline=request.deadline)
-        self._reads.assign_to_round(0)
+        self._reads.assign_to_read_index_round(0)
         self._reads.confirm_round(0, self._index)
         self._serve_reads()
 

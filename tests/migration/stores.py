@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.auth.signer import sign_headers
 from cluster.ports import free_loopback_ports
 from tests.driver import trilith
@@ -48,7 +48,9 @@ class Store(NamedTuple):
         if self.key:
             sent["x-amz-content-sha256"] = hashlib.sha256(body).hexdigest()
             region = "" if path.startswith("/minio/admin/") else "us-east-1"
-            sent |= sign_headers(Access(self.url, *self.key), method, target, sent, time.time(), "s3", region)
+            sent |= sign_headers(
+                ConnectionSettings(self.url, *self.key), method, target, sent, time.time(), "s3", region
+            )
         return self.fetch(target, method, body, sent)
 
     def must(self, method, path, query=None, body=b"", headers=None):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.presigned import presigned_link
 from tests.clients.environments import program
@@ -80,7 +80,7 @@ def test_clients_see_the_same_and_minio_serves_its_unchanged_files_again(filled,
     with volume.trilith() as new:
         assert volume.differences(new) == {}, new.said
         assert ("erasure-coded 2+2" in new.said) == (drives == 4)
-        access = Access(new.store.url, *volume.keys["key of a member"])
+        access = ConnectionSettings(new.store.url, *volume.keys["key of a member"])
         link = presigned_link(access, "GET", Name("versions", "deleted", version), 3600, time.time())
         assert new.store.fetch(link).body == b"first deleted"
     assert files_of(volume.folders) == files

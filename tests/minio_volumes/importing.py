@@ -7,10 +7,10 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.minio.drives.client import DriveClient
-from api.migration.minio.drives.survey import survey_volume
+from api.migration.minio.drives.survey import scan_minio_drives
 from api.migration.minio.drives.volume import Volume
 from cluster.config import S3Config
 from tests.api.served_cluster import served
@@ -21,8 +21,8 @@ _KEY_ID = "x-amz-server-side-encryption-aws-kms-key-id"
 
 
 class Target(NamedTuple):
-    access: Access
-    operator: Access
+    access: ConnectionSettings
+    operator: ConnectionSettings
     state: str
 
     def run(self, *words, **variables):
@@ -79,4 +79,4 @@ def assert_readable(drives, facts):
         if version.key == "parts":  # older releases store the checksum of an upload, but their GET does not show it
             shown.setdefault("x-amz-checksum-crc32", "DImxZA==-2")
         assert found == shown, (which, found, shown)
-    assert not (losses := survey_volume(volume).losses).count, losses
+    assert not (losses := scan_minio_drives(volume).losses).count, losses

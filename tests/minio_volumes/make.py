@@ -12,9 +12,9 @@ from pathlib import Path
 
 from blake3 import blake3
 
-from api.client.endpoint import Access
-from api.client.s3 import S3Client, forwarded_header, s3_path
-from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
+from api.client.endpoint import ConnectionSettings
+from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
+from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_object_subresource
 from cluster.limits import MIB
 from cluster.ports import free_loopback_ports
 from tests.clients.environments import program
@@ -71,7 +71,7 @@ def running_minio(minio, drives, variables, folder):
     with subprocess.Popen([minio, "server", "--address", address, *drives], **options) as server:
         try:
             assert any("API:" in line and address in line for line in server.stdout)
-            yield Access(f"http://{address}", root, SECRET), mc
+            yield ConnectionSettings(f"http://{address}", root, SECRET), mc
         finally:
             server.kill()
 
@@ -139,7 +139,7 @@ def _plain(writer, mc):
         "x-amz-meta-colour": "Dark Red",
         "x-amz-tagging": "a=1&b%20c=d%2Be",
     }
-    writer.put("plain", "headers", b"<p>", headers | dict([forwarded_header("x-amz-meta-town", "Köln")]))
+    writer.put("plain", "headers", b"<p>", headers | dict([encode_header_for_forwarding("x-amz-meta-town", "Köln")]))
     writer.put("plain", "crc32", b"summed", _crc32(b"summed"))
     writer.put("plain", "sha256", b"x", {"x-amz-checksum-sha256": b64encode(hashlib.sha256(b"x").digest()).decode()})
     writer.upload("plain", "parts", {1: _repeated(5 * MIB + 3), 2: b"end"}, {"x-amz-checksum-algorithm": "CRC32"})
@@ -192,7 +192,7 @@ def _settings(writer, mc):
     rule = b"<ID>old</ID><Status>Enabled</Status><Filter><Prefix>tmp/</Prefix></Filter>"
     rule += b"<Expiration><Days>30</Days></Expiration>"
     document = b"<LifecycleConfiguration><Rule>%s</Rule></LifecycleConfiguration>" % rule
-    put_document(writer.client, "/plain", {"lifecycle": ""}, document)
+    put_object_subresource(writer.client, "/plain", {"lifecycle": ""}, document)
     mc("admin config set old api cors_allow_origin=https://app.example")
     mc("admin config set old notify_webhook:unused enable=off endpoint=http://127.0.0.1:1/")
     mc("mb old/removed")

@@ -8,7 +8,7 @@ from http.client import IncompleteRead
 from operator import itemgetter
 from random import Random
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from cluster.ports import free_loopback_ports
 from tests.driver import Http, Running, trilith
 from tests.polling import TIMEOUT_S, block_until
@@ -36,7 +36,7 @@ class Server(Running):
     def __init__(self, *folders, enter=(), new=False, root=ROOT):
         addresses = [f"127.0.0.1:{port}" for port in free_loopback_ports(2)]
         self.url = f"http://{addresses[0]}"
-        self.http, self._operator = (Http(Access(f"http://{one}", *root)) for one in addresses)
+        self.http, self._operator = (Http(ConnectionSettings(f"http://{one}", *root)) for one in addresses)
         variables = VARIABLES | {"MINIO_DEFAULT_BUCKETS": "files"} if new else {}
         listen = "--address", addresses[0], "--console-address", addresses[1]
         self._place = {"enter": enter, "env": {"TRILITH_DIR": str(folders[0])}}
@@ -79,7 +79,7 @@ class Server(Running):
 
     def lacks(self, objects, key=ROOT):
         """The keys that give a server error or a cut response. Any other answer must be the right one."""
-        http, lacking = Http(Access(self.url, *key)), set()
+        http, lacking = Http(ConnectionSettings(self.url, *key)), set()
         for name, content in objects.items():
             try:
                 reply = http.s3("GET", f"/files/{name}")

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.driver import KEY, Http, Site
 
 pytestmark = pytest.mark.simulated
@@ -12,7 +12,7 @@ pytestmark = pytest.mark.simulated
 
 def assert_region(servers, region):
     for server in servers:
-        http = Http(Access(f"http://{server.host.address}:9000", *KEY))
+        http = Http(ConnectionSettings(f"http://{server.host.address}:9000", *KEY))
         assert http.s3("HEAD", "/files").headers["x-amz-bucket-region"] == region
 
 

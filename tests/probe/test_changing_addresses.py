@@ -88,7 +88,7 @@ def assert_known_everywhere(servers):
         if found["state"] == "silent":  # an API process restarts for a new public URL
             return found
         names = {one["name"] for one in found["hosts"]} | {one["zone"] for one in found["chunkds"]}
-        names |= {entry.host for entry in own_peer_check(config).current().active}
+        names |= {entry.host for entry in own_peer_check(config).current_registry().active}
         return found["reasons"], names, config.s3.public_url
 
     expected = [], {server.address for server in servers}, f"https://{servers[0].address}:9000"

@@ -14,7 +14,7 @@ SEED = 7
 @pytest.mark.alone  # it needs half a core to recover within its limits
 @pytest.mark.real_starts
 async def test_a_minute_of_all_faults_at_once_loses_nothing(folder: Path) -> None:
-    kinds = [kind for kind in combined.FAULT_KINDS if combined.unavailable_reason(kind) is None]
+    kinds = [kind for kind in combined.FAULT_KINDS if combined.fault_unavailable_reason(kind) is None]
     said: list[str] = []
     run = await combined.run(folder, kinds, 1.0, seed=SEED, clients=8, say=said.append)
     assert (run.violations, run.lost) == ([], 0), "\n".join(said)

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
 from api.host.backup import add
@@ -62,7 +62,7 @@ class S3:
 @contextmanager
 def s3_at(host, keys):
     with host.entered():
-        yield S3(Access("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
+        yield S3(ConnectionSettings("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
 
 
 def body_of(name, size):
@@ -103,7 +103,7 @@ def state_of(s3, buckets):
 def back_up_under_changes(host, s3, destination):
     """Between the saved state and its first chunk, objects are deleted and rewritten, and their chunks become due for
     collection. Returns the number of a write that was acknowledged before the backup."""
-    config, catalog = load(host.folder / FILE_NAME), add.Catalog
+    config, catalog = load(host.folder / FILE_NAME), add.ChunkCatalog
 
     def change_first(*arguments, **options):
         for size in (70_000, 9 * MIB):
@@ -120,7 +120,7 @@ def back_up_under_changes(host, s3, destination):
         s3("PUT", "/default/busy", body_of(number, 20_000), meta_number=str(number))
 
     with load_in_threads(write, pause_s=0.1) as rounds, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(add, "Catalog", change_first)
+        patch.setattr(add, "ChunkCatalog", change_first)
         acknowledged = block_until(lambda: rounds[0])
         assert not add.add_backup_run(config, destination).run.lost.objects
     return acknowledged

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.operator.minio.admin.encryption import encrypt
 from api.operator.minio.config.stored import read_stored_variables
 from cluster.config import FILE_NAME, load
@@ -163,7 +163,7 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
     assert load(others[-1].folder / FILE_NAME).s3.public_url == "https://s3.example.com"
     url = f"https://{one.address}:9000"
     assert f" --pinnedpubkey {key_pin(one.folder / 'tls')} {url}{CA_URL_PATH} " in curl_line(one.inviting.said)
-    ca_cert = site.file("authority", Http(Access(url, "", ""))("GET", CA_URL_PATH, key=False).body)
+    ca_cert = site.file("authority", Http(ConnectionSettings(url, "", ""))("GET", CA_URL_PATH, key=False).body)
     for server in site.servers:
         call(server.https(ca_cert, one.root_key()), "PUT", f"/default/{server.address}", b"x")
 
@@ -171,7 +171,7 @@ def test_a_running_cluster_opens_to_clients_and_grows_to_five_members(site):
 @pytest.mark.simulated
 def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
     def set_config(server, line):
-        client = Http(Access("http://127.0.0.1:9000", "minioadmin", "minioadmin"), server)
+        client = Http(ConnectionSettings("http://127.0.0.1:9000", "minioadmin", "minioadmin"), server)
         call(client, "PUT", "/minio/admin/v3/set-config-kv", encrypt("minioadmin", line))
 
     def is_safe(facts):

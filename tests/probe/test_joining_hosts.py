@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.driver import NEEDED, Http, join, wait
 from tests.seeded import random_bytes
 
@@ -45,7 +45,7 @@ def test_one_scrape_configuration_reads_all_hosts(hosts):
     assert not (three.folder / "metrics.token").exists()
     token, scraper = (
         (one.folder / "metrics.token").read_text().strip(),
-        Http(Access(f"http://{everyone[2]}", "", ""), one),
+        Http(ConnectionSettings(f"http://{everyone[2]}", "", ""), one),
     )
     assert b"trilith_api_up{" in scraper("GET", "/metrics", key=False, authorization=f"Bearer {token}").body
     targets, messages = scrape_config(three)

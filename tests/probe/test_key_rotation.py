@@ -10,7 +10,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from tests.driver import Http, trilith
 from tests.load import load_in_threads
@@ -32,7 +32,7 @@ def cluster(folder: Path) -> Iterator[LocalCluster]:
         yield running
 
 
-def client(access: Access, service: str = "s3", token: str | None = None) -> Any:
+def client(access: ConnectionSettings, service: str = "s3", token: str | None = None) -> Any:
     """A client that does not retry, so that each refusal is seen."""
     return AWS.create_client(
         service,
@@ -51,7 +51,7 @@ def use_session(s3: Any) -> None:
     assert s3.get_object(Bucket="anns", Key="session")["Body"].read() == b"by a session"
 
 
-def use_key(access: Access) -> None:
+def use_key(access: ConnectionSettings) -> None:
     """Write and read with a key."""
     http_to = Http(access)
     assert http_to.s3("PUT", "/anns/key", b"by a key").status == 200
@@ -62,13 +62,13 @@ def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster)
     directory = ("--dir", str(cluster.folder))
     old_root = cluster.access()
     made = json.loads(cluster.run_command("user", "add", "ann", "--json", *directory).stdout)
-    ann = Access(old_root.endpoint, made["access_key"], made["secret_key"])
+    ann = ConnectionSettings(old_root.endpoint, made["access_key"], made["secret_key"])
     assert Http(ann).s3("PUT", "/anns").status == 200
     token_service = client(ann, "sts")
 
     def session(sts: Any) -> Any:
         found = sts.get_session_token()["Credentials"]
-        access = Access(ann.endpoint, found["AccessKeyId"], found["SecretAccessKey"])
+        access = ConnectionSettings(ann.endpoint, found["AccessKeyId"], found["SecretAccessKey"])
         return client(access, token=found["SessionToken"])
 
     before, root_before = session(token_service), session(client(old_root, "sts"))

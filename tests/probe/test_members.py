@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from cluster.local.create import ClusterOptions
 from cluster.ports import free_loopback_ports
@@ -21,7 +21,7 @@ pytestmark = pytest.mark.probe
 
 
 @contextmanager
-def storing(access: Access) -> Iterator[list[str]]:
+def storing(access: ConnectionSettings) -> Iterator[list[str]]:
     """Store objects while the context is open; yields the keys of those that were acknowledged."""
     stored: list[str] = []
     http = Http(access)

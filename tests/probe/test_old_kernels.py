@@ -12,12 +12,12 @@ from functools import partial
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from cluster.linux import make_syscalls_fail
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CA_CERTIFICATE
 from cluster.ports import parse_listen
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
 from tests.seeded import random_bytes
@@ -49,8 +49,10 @@ def server(folders, **options):
     root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
     with subprocess.Popen(line, env=os.environ | root, **options) as process:
         try:
-            block_until(lambda: process.poll() is not None or (active_folder(folders[0]) / ENDPOINTS_FILE).exists())
-            yield read_endpoints(active_folder(folders[0]))
+            block_until(
+                lambda: process.poll() is not None or (work_folder_if_running(folders[0]) / ENDPOINTS_FILE).exists()
+            )
+            yield read_endpoints(work_folder_if_running(folders[0]))
             subprocess.run([*TRILITH, "down", folders[0]], check=True, **options)
             assert process.poll() == 0
         finally:
@@ -58,7 +60,7 @@ def server(folders, **options):
 
 
 def client(url):
-    return Http(Access(url, "shop", "long-secret"))
+    return Http(ConnectionSettings(url, "shop", "long-secret"))
 
 
 @pytest.mark.real_starts

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chunkd.store.contents import live_chunk_names
 from cluster.errors import Unavailable
@@ -32,7 +32,7 @@ def started(folder, *words, code=0):
     try:
         output = trilith(*words or ("up", folder, "--detach"), code=code)
         root = read_credentials(folder / "credentials.json")
-        yield Http(Access(read_endpoints(folder).object, root.access_key, root.secret_key)), output
+        yield Http(ConnectionSettings(read_endpoints(folder).object, root.access_key, root.secret_key)), output
     finally:
         trilith("down", folder, code=None)
 
@@ -94,7 +94,7 @@ def server(*words):
     address = f"127.0.0.1:{free_loopback_ports(1)[0]}"
     root = {"MINIO_ROOT_USER": "shop", "MINIO_ROOT_PASSWORD": "long-secret"}
     with Running(*words, "--address", address, env=root) as running:
-        http = Http(Access(f"http://{address}", *root.values()))
+        http = Http(ConnectionSettings(f"http://{address}", *root.values()))
         block_until(lambda: running.process.poll() is not None or http.s3("GET", "/").status == 200, retried=(OSError,))
         assert running.process.poll() is None
         yield http

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.minio import run_server as server_command
 from api.operator.minio.admin.encryption import encrypt
@@ -24,7 +24,7 @@ from cluster.limits import MIB
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CERTIFICATE, KEY, replace_ca_and_certificate
 from cluster.local.settings import change_settings
-from cluster.local.supervisor import live_config
+from cluster.local.supervisor import load_supervisor_config
 from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
 from tests.driver import Http, Site, spawn, trilith
@@ -45,7 +45,7 @@ def server(*words, user="shop", password="first-secret", **variables):
     environment = {f"MINIO_{name}": value for name, value in given.items()}
     with spawn("server", *words, "--address", address, env=environment) as process:
         try:
-            yield Http(Access(f"http://{address}", user, password))
+            yield Http(ConnectionSettings(f"http://{address}", user, password))
         finally:
             process.terminate()
     assert process.returncode == 0
@@ -82,13 +82,15 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(fo
     kms = {"KMS_SECRET_KEY": f"shop-key:{'A' * 43}=", "KMS_AUTO_ENCRYPTION": "on"}
     with server(folder, user="renamed", password="zwei Wörter", DEFAULT_BUCKETS=buckets, **kms) as http:
         block_until((folder / ENDPOINTS_FILE).exists)
-        user = Http(Access(read_endpoints(folder).object, app["access_key"], app["secret_key"]))
+        user = Http(ConnectionSettings(read_endpoints(folder).object, app["access_key"], app["secret_key"]))
         assert user.s3("HEAD", "/closed/k").status == 200
         assert b"AES256" in http.s3("GET", "/closed?encryption=").body
         assert "shop-key" in command(folder, "kms", "list")
         assert http.s3("GET", "/closed/k").body == content
         assert (http.s3("HEAD", "/photos").status, http("GET", "/open", key=False).status) == (404, 403)
-        assert Http(Access(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
+        assert (
+            Http(ConnectionSettings(read_endpoints(folder).object, "shop", "first-secret")).s3("GET", "/").status == 403
+        )
 
 
 def test_root_cannot_be_renamed_to_the_access_key_of_a_user(folder):
@@ -100,14 +102,14 @@ def test_root_cannot_be_renamed_to_the_access_key_of_a_user(folder):
         assert "an access key of the user 'app'" in done.stderr
     with server(folder, user="app"):
         block_until((folder / ENDPOINTS_FILE).exists)
-        user = Http(Access(read_endpoints(folder).object, key["access_key"], key["secret_key"]))
+        user = Http(ConnectionSettings(read_endpoints(folder).object, key["access_key"], key["secret_key"]))
         assert user.s3("GET", "/").status == 200
 
 
 def test_the_next_request_after_a_setting_is_served_with_it(folder):
     with server(folder / "data", DEFAULT_BUCKETS="files") as http:
         block_until((folder / "data" / ENDPOINTS_FILE).exists)
-        access = Access(read_endpoints(folder / "data").object, "shop", "first-secret")
+        access = ConnectionSettings(read_endpoints(folder / "data").object, "shop", "first-secret")
         with S3Client(access, region="") as admin:
             admin.send_bytes(
                 "PUT", "/minio/admin/v3/set-config-kv", encrypt("first-secret", b"site region=lab"), {}
@@ -195,7 +197,7 @@ def test_a_health_check_waits_for_a_slow_start():
     def prepare_slowly(*_given):
         time.sleep(10)
 
-    server_command._store_drive_layout = prepare_slowly
+    server_command._store_initial_drive_layout = prepare_slowly
     (site := Site()).begin()
     time.sleep(3)
     assert site.http("GET", "/minio/health/live", key=None).status == 200
@@ -227,7 +229,7 @@ def test_the_port_for_https_refuses_nobody_during_a_restart_and_closes_without_a
             block_until(lambda: not is_open() or changing.poll() is not None)
             assert changing.poll() == 0
         command(folder, "process", "stop", "meta-1", "--force")
-        change_settings(config := live_config(folder), {"s3.public_listen": ""}, write=True)
+        change_settings(config := load_supervisor_config(folder), {"s3.public_listen": ""}, write=True)
         os.kill(read_pid(config.path(config.run) / "api-1.pid"), signal.SIGURG)
         block_until(lambda: not is_open())
 

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from tests.driver import trilith
 from tests.long_timeouts import use_long_timeouts
 from tests.polling import block_until
@@ -251,7 +251,7 @@ def test_a_killed_server_leaves_no_keys_behind_after_its_next_stop(folder):
     folders = [folder / "a", folder / "b"]
     with Server(*folders, new=True) as server:
         server.put(OBJECTS)
-        work = active_folder(folders[1])
+        work = work_folder_if_running(folders[1])
         server.process.kill()
     assert (work / "cluster.key").exists()
     with Server(*folders) as server:

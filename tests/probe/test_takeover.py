@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.ports import free_loopback_ports
 from tests.driver import TRILITH
@@ -23,7 +23,7 @@ pytestmark = pytest.mark.probe
 
 
 def assert_served(store, facts, is_there=lambda *_: True):
-    access = Access(store.url, ROOT, SECRET)
+    access = ConnectionSettings(store.url, ROOT, SECRET)
     with S3Client(access) as client:
         for bucket, key, version, before in (one for one in facts["versions"] if is_there(*one[:2])):
             after = shown_version(client, bucket, key, version)

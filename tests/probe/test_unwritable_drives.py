@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.webhook import Webhook
 from cluster.limits import MIB
 from cluster.ports import free_loopback_ports
@@ -33,7 +33,7 @@ class Server:
     def __init__(self, drives, folders):
         self.drives, self.folders, self.objects = drives, [one / "data" for one in folders], {}
         self.addresses = [f"127.0.0.1:{port}" for port in free_loopback_ports(2)]
-        self.http, self.operator = (Http(Access(f"http://{address}", *ROOT)) for address in self.addresses)
+        self.http, self.operator = (Http(ConnectionSettings(f"http://{address}", *ROOT)) for address in self.addresses)
 
     @contextmanager
     def running(self):
@@ -74,7 +74,7 @@ class Server:
     def populate(self):
         block_until(lambda: self.probe("ready") == 200)
         made = self.operator("POST", "/users", b'{"name": "ann"}', content_type="application/json").json
-        self.user = Http(Access(f"http://{self.addresses[0]}", made["access_key"], made["secret_key"]))
+        self.user = Http(ConnectionSettings(f"http://{self.addresses[0]}", made["access_key"], made["secret_key"]))
         assert [self.user.s3("PUT", *one).status for one in (("/anns",), ("/anns/k", b"hers"))] == [200, 200]
         assert [self.http.s3("PUT", name).status for name in ("/plain", "/sealed")] == [200, 200]
         rule = "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm></ApplyServerSideEncryptionByDefault>"  # noqa: E501

@@ -10,7 +10,7 @@ import pytest
 import requests
 from botocore.exceptions import ClientError
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.exit_codes import CommandExit
@@ -241,7 +241,7 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert [version["key"] for version in versions] == ["gone"] * 2 + ["k"] * 3
     assert "<Value>blue</Value>" in root.s3("GET", "/default/small?tagging=")
     assert "<Value>blue</Value>" in root.s3("GET", "/versions?tagging=")
-    alice = Http(Access(upgraded.access().endpoint, make.ACCESS_KEY, make.SECRET_KEY))
+    alice = Http(ConnectionSettings(upgraded.access().endpoint, make.ACCESS_KEY, make.SECRET_KEY))
     assert alice("GET", "/buckets").json["buckets"] == []
     (upload,) = json.loads(http("GET", "/buckets/default/uploads").body)["uploads"]
     assert http("POST", f"/buckets/default/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
@@ -300,7 +300,7 @@ def check_permissions(cluster: LocalCluster) -> None:
     keys = ("private", "public", "for%20ann", "copy", "reports/1", "site/index.html")
 
     def readable(key: tuple[str, str] | None) -> set[str]:
-        caller = Http(Access(cluster.access().endpoint, *(key or ("", ""))))
+        caller = Http(ConnectionSettings(cluster.access().endpoint, *(key or ("", ""))))
         return {name for name in keys if caller("GET", f"/buckets/shared/objects/{name}", key=bool(key)).status == 200}
 
     public = {"public", "site/index.html"}
@@ -334,7 +334,7 @@ def check_owners(cluster: LocalCluster) -> None:
     """Only its owner and root may use a bucket, by S3 and by the REST API."""
     root = Http(cluster.access())
     for name, key in make.OWNERS.items():
-        user = Http(Access(cluster.access().endpoint, *key))
+        user = Http(ConnectionSettings(cluster.access().endpoint, *key))
         assert [bucket["name"] for bucket in json.loads(user("GET", "/buckets").body)["buckets"]] == [name]
         assert user.s3("GET", f"/{name}/k").body == root.s3("GET", f"/{name}/k").body == name.encode()
         assert user("GET", f"/buckets/{name}/objects/k", key=False).status == 401

@@ -19,7 +19,7 @@ def problems_in(source):
     for function in functions.values():
         for call in (one for one in ast.walk(function) if isinstance(one, ast.Call)):
             name, arguments = ast.unparse(call.func).rpartition(".")[2], call.args
-            if isinstance(call.func, ast.Name):  # it may be a `partial` of `Report.add`
+            if isinstance(call.func, ast.Name):  # it may be a `partial` of `SectionReport.add`
                 made = (one for one in _origins([call.func], function, {}) if isinstance(one, ast.Call))
                 if bound := next(
                     (one.args for one in made if one.args and ast.unparse(one.args[0]) == "report.add"), None

@@ -85,7 +85,7 @@ def test_a_job_hangs(site):
 def test_a_job_waits_for_a_disk(site):
     start_hanging(site, "bucket_jobs")
     begin_restore(site)
-    Nodes.is_settled = lambda _nodes: False  # as while daemons keep restarting
+    Nodes.has_no_starting_daemons = lambda _nodes: False  # as while daemons keep restarting
     site.run("process", "stop", "chunk-1", "--force")
     site.run("process", "restart", "steward-1")
     assert "are not responding" in site.follow()

@@ -21,7 +21,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.config import FILE_NAME
 from cluster.limits import MIB
@@ -235,7 +235,7 @@ def make_growing_volume(parent: Path) -> None:
         make.trilith(first, "settings", "set", f"limits.repair_bytes_per_s={MIB}")
         _set_domain(folders[0], url)
     with _recorded_server(name, folders, volumes.VARIABLES) as (url, _):
-        http = Http(Access(url, *volumes.ROOT))
+        http = Http(ConnectionSettings(url, *volumes.ROOT))
         block_until(
             lambda: http("GET", "/buckets/photos/copies").json.get("rewriting"),
             lambda progress: progress and progress["done"],

@@ -1,6 +1,6 @@
 """Parses a command-line argument that selects a past state of a bucket: a snapshot label or a time."""
 
-from api.cli.times import TIME_EXAMPLES, read_time
+from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 from api.protocols.rest.bucket_snapshots_schema import Past
@@ -21,7 +21,7 @@ def resolve_snapshot_or_time(client: Client, bucket: str, typed: str) -> str:
     """
     if ":" not in typed and any(one.label == typed for one in fetch_snapshots_and_history(client, bucket).snapshots):
         return typed
-    time_ms = read_time(typed)
+    time_ms = parse_time_and_print_interpretation(typed)
     if time_ms is None:
         if ":" in typed or " " in typed or not typed:
             raise Refused("InvalidTime", f"{typed!r} is neither a snapshot label nor a time such as {TIME_EXAMPLES}")

@@ -17,7 +17,7 @@ from api.cli.options import TEXT, directory_argument, endpoint_option, json_opti
 from api.cli.output import confirm, print_json, print_message
 from api.cli.printer import Printer
 from api.cli.slow_requests import post_long_running
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.client.names import parse_name
 from api.client.ports import find_operator_access, find_remote_operator_access
@@ -86,14 +86,14 @@ def check(
                 "--latest prints the result of an earlier check, so it excludes --read, --repair, --delete-lost, "
                 "--restart and --json"
             )
-        sys.exit(_print_outcome(*wait_for_latest_check(find_operator_access(directory, endpoint))))
+        sys.exit(_print_remote_check_outcome(*wait_for_latest_check(find_operator_access(directory, endpoint))))
     _require_valid_options(read, endpoint, delete_lost=delete_lost)
     request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
     printer = _CheckPrinter(as_json=as_json)
     if read:
         parse_name(read)  # refuses an invalid name before anything is sent
     if not delete_lost and (remote := find_remote_operator_access(directory, endpoint)):
-        sys.exit(_print_outcome(request, check_remotely(remote, request)))
+        sys.exit(_print_remote_check_outcome(request, check_remotely(remote, request)))
     config = load_cluster_config(directory)
     comparison = checks.run_check(config, request, printer)
     report = comparison.report
@@ -126,7 +126,7 @@ def _require_valid_options(read: str | None, endpoint: str | None, *, delete_los
         raise click.UsageError("--delete-lost must be run on a host of the cluster, without --endpoint")
 
 
-def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
+def _print_remote_check_outcome(request: CheckRequest, done: CheckOutcome) -> int:
     """Print the output of a check that ran on a remote host, and return the check's exit code."""
     for notice in done.notes:
         print_message(escape_for_terminal(notice))
@@ -137,7 +137,7 @@ def _print_outcome(request: CheckRequest, done: CheckOutcome) -> int:
     return CHECK_EXITS[done.state]
 
 
-def check_remotely(access: Access, request: CheckRequest) -> CheckOutcome:
+def check_remotely(access: ConnectionSettings, request: CheckRequest) -> CheckOutcome:
     """Start a check on a host of the cluster and wait for the result. Raises the same errors as `Client.call`."""
     print_message(
         "the check runs on a host of the cluster; Ctrl-C stops it. If the connection is lost, "
@@ -154,7 +154,7 @@ def check_remotely(access: Access, request: CheckRequest) -> CheckOutcome:
             time.sleep(POLL_S)
 
 
-def wait_for_latest_check(access: Access) -> tuple[CheckRequest, CheckOutcome]:
+def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, CheckOutcome]:
     """Wait until the host's latest check has finished, and return its request and result.
 
     Raises Refused (CheckFailed) if the host has no check, or if the check failed or was superseded. Also raises the
@@ -185,14 +185,14 @@ def wait_for_latest_check(access: Access) -> tuple[CheckRequest, CheckOutcome]:
     return request, found.outcome
 
 
-def _fetch_latest_check(access: Access) -> LatestCheck:
+def _fetch_latest_check(access: ConnectionSettings) -> LatestCheck:
     with Client(access) as client, suppress_refused("MethodNotAllowed"):  # earlier releases do not have this route
         return decode(client.call("GET", "/checks"), LatestCheck)
     return LatestCheck()
 
 
 @contextmanager
-def _stop_check_on_interrupt(access: Access) -> Iterator[None]:
+def _stop_check_on_interrupt(access: ConnectionSettings) -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:

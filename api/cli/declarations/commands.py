@@ -77,14 +77,14 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
     else:
         from api.operator.declarations.export import export as read  # slow to import
 
-        found = read_on_host(cluster.directory, partial(read, with_secrets=True))
+        found = read_with_local_cluster_access(cluster.directory, partial(read, with_secrets=True))
         found.declaration = write_secret_files(folder, found.declaration)
     print_json(found) if as_json else click.echo(format_toml(found.declaration), nl=False)
     for warning in found.warnings:
         print_message(f"note: {escape_for_terminal(warning)}")
 
 
-def read_on_host[T](directory: str | None, read: "Callable[[TargetCluster], Awaitable[T]]") -> T:
+def read_with_local_cluster_access[T](directory: str | None, read: "Callable[[TargetCluster], Awaitable[T]]") -> T:
     """Call `read` with direct access to the metadata and the cluster key (the master encryption key). Works only on a
     host of the cluster, because no other machine has the cluster key."""
     from api.host.session import run_with_cluster  # imported here because these modules load slowly

@@ -21,7 +21,7 @@ from api.cli.options import (
 from api.cli.output import confirm, print_message
 from api.cli.printer import Printer, pass_printer
 from api.cli.slow_requests import post_long_running
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.ports import find_remote_operator_access
 from api.client.progress import escape_for_terminal
 from api.operator.admin.disks.requests import report_outcome
@@ -138,14 +138,16 @@ def _execute_disk_request(
     cluster: SelectedCluster, name: str, request: DiskRequest, printer: Printer, *, yes: bool
 ) -> None:
     if remote := find_remote_operator_access(*cluster):
-        _request_remotely(remote, name, request, printer, yes=yes)
+        _send_remote_disk_request(remote, name, request, printer, yes=yes)
     else:
         from api.host.admin.disks import change_disk  # slow to import, and not needed for a remote cluster
 
         change_disk(load_cluster_config(cluster.directory), name, request, printer)
 
 
-def _request_remotely(access: Access, name: str, request: DiskRequest, printer: Printer, *, yes: bool) -> None:
+def _send_remote_disk_request(
+    access: ConnectionSettings, name: str, request: DiskRequest, printer: Printer, *, yes: bool
+) -> None:
     """Send a disk request to a remote operator API. Print the plan first, and ask for confirmation unless `yes` is set.
 
     Raises Refused (NotConfirmed) if the user declines.

@@ -11,7 +11,7 @@ from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names
-from api.client.endpoint import Access, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
@@ -78,7 +78,7 @@ def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     skipped.exit_if_any()
 
 
-def _prefetch_object(edge: Client, access: Access, name: names.Name, size: int) -> bool:
+def _prefetch_object(edge: Client, access: ConnectionSettings, name: names.Name, size: int) -> bool:
     """Make the edge prefetch one object, and return whether the edge caches it.
 
     Raises Unavailable (NoEdge) if the endpoint is not an edge, and the errors of `Client.call`.

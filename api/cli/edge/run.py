@@ -90,7 +90,7 @@ def run(
     require_linux()
     from api.edge.cache.store import CacheStore
     from api.edge.server.process import EdgeSettings, origin_tls_context
-    from api.runtime.server.certificates import Certificate
+    from api.runtime.server.certificates import ReloadingCertificate
     from api.runtime.server.sockets import bind
     from cluster.local.owner import act_as_owner
     from cluster.local.sudo import drop_root_permanently
@@ -108,7 +108,7 @@ def run(
     act_as_owner(directory, starts=True, mark="chunks/*")
     # Drop root before loading the certificate, to prove that the edge can reload it without root.
     drop_root_permanently()
-    tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
+    tls = ReloadingCertificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
         held.callback(os.close, _lock_cache_folder(directory))
         clients = held.enter_context(bind(join_listen(s3_listen, port), shared=False))
@@ -119,7 +119,7 @@ def run(
 
 
 def _read_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> EdgeToken:
-    from api.protocols.origin.addresses import check_origin
+    from api.protocols.origin.addresses import validate_origin_url
 
     text = "" if file else os.environ.get(TOKEN_VARIABLE, "")
     path = Path(file or directory / "token")
@@ -131,7 +131,7 @@ def _read_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> 
             f"{path}"
         )
         raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
-    checked = tuple(map(check_origin, origins or token.origins))
+    checked = tuple(map(validate_origin_url, origins or token.origins))
     return EdgeToken(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
 
 

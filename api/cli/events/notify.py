@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from api.cli.events.targets import (
-    credentials_body,
+    credential_request_fields,
     list_targets,
     print_signing_secret,
     run_target_test,
@@ -70,7 +70,7 @@ def notify(
         found = decode(client.call(method, path, query=query), RuleList)
         if place is not None:
             types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))
-            entry, is_new = _find_or_create_target(client, place, credentials_body(**credentials))
+            entry, is_new = _find_or_create_target(client, place, credential_request_fields(**credentials))
             rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
             found = _add_rule(client, path, rule, is_new=is_new)
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}

@@ -13,7 +13,7 @@ from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, SelectedCluster, SizeType, uses_operator_port
 from api.cli.output import print_json, print_message
-from api.cli.times import TIME_EXAMPLES, read_time
+from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
 from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.events.notifications.schema import (
@@ -38,7 +38,7 @@ _SUPPORT_LABELS = {True: "yes", False: "no", None: "unknown"}
 
 def target_credential_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options for a target's credentials to a command. The command passes their values to
-    `credentials_body`."""
+    `credential_request_fields`."""
     for option in (
         click.option("--certificate", metavar="FILE", help="A client certificate, followed by its key (PEM)."),
         click.option("--ca", metavar="FILE", help="CA certificates to trust instead of the system's (PEM)."),
@@ -68,7 +68,7 @@ def target_credential_options[**P, R](function: Callable[P, R]) -> Callable[P, R
     return function
 
 
-def credentials_body(
+def credential_request_fields(
     user: str | None, secret_file: str | None, signing_secret_file: str | None, ca: str | None, certificate: str | None
 ) -> dict[str, Any]:
     """Return the request fields for the credential options that were given. An empty file name clears the field."""
@@ -142,7 +142,7 @@ def _target_request_body(
         "session_token": session_token_file and read_required(read_secret, session_token_file, "session token"),
         "virtual_host": addressing and addressing == "virtual",
     }
-    return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}
+    return credential_request_fields(**credentials) | {name: value for name, value in body.items() if value is not None}
 
 
 @click.group(cls=CommandGroup)
@@ -177,7 +177,7 @@ def add(name: str, url: str, block_writes: bool, cluster: SelectedCluster, as_js
         entry = decode(client.send_json("POST", "/targets", body), TargetEntry)
         _print_saved_target(entry, as_json=as_json)
         if entry.kind == "s3":
-            _warn_of_versioning(client, name)
+            _warn_about_target_versioning(client, name)
 
 
 @target.command("set")
@@ -291,7 +291,7 @@ def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> N
 @uses_operator_port
 def replay(name: str, since: str, bucket: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Resend the events since a given time, with their original ids."""
-    if (since_ms := read_time(since, allows_date_only=True)) is None:
+    if (since_ms := parse_time_and_print_interpretation(since, allows_date_only=True)) is None:
         raise click.UsageError(f"--since {since!r} is not a time such as {TIME_EXAMPLES}")
     since = iso_time(since_ms)
     with cluster.operator() as client:
@@ -356,7 +356,7 @@ def print_signing_secret(entry: TargetEntry) -> None:
         print_message(f"signing secret, shown only once: {entry.signing_secret}")
 
 
-def _warn_of_versioning(client: Client, name: str) -> None:
+def _warn_about_target_versioning(client: Client, name: str) -> None:
     """Test a new S3 target and print any warning about its versioning. A failed test does not fail the command, because
     the target is already saved."""
     try:

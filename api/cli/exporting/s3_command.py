@@ -8,8 +8,8 @@ from functools import partial
 
 import click
 
-from api.cli.declarations.commands import read_on_host
-from api.cli.importing.printing import print_list, print_names, with_progress_output
+from api.cli.declarations.commands import read_with_local_cluster_access
+from api.cli.importing.printing import print_names_with_reasons, print_titled_list, with_progress_output
 from api.cli.importing.s3_command import jobs_option, other_store_access
 from api.cli.options import BUCKET, SelectedCluster, plan_option, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, print_message
@@ -62,9 +62,11 @@ def s3(
         allows_plain=unencrypted,
         jobs=jobs,
         region=os.environ.get("TARGET_REGION") or DEFAULT_REGION,
-        identities=partial(read_on_host, cluster.directory, read_identities) if access.directory else None,
+        identities=partial(read_with_local_cluster_access, cluster.directory, read_identities)
+        if access.directory
+        else None,
     )
-    with _add_target_to_errors(target.endpoint), Export(access, target, options) as export:
+    with _add_target_url_to_errors(target.endpoint), Export(access, target, options) as export:
         if plan or (delete and not yes):
             _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
@@ -84,7 +86,7 @@ def s3(
 
 
 @contextmanager
-def _add_target_to_errors(url: str) -> Iterator[None]:
+def _add_target_url_to_errors(url: str) -> Iterator[None]:
     try:
         yield
     except TrilithError as error:
@@ -109,11 +111,11 @@ def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
         sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
         click.echo(f"{escape_for_terminal(one.name)}: {sent}{equal}{surplus}")
     title = "to remove from the target:" if deletes else "only at the target:"
-    print_names(f"versions {title}", plan.surplus_versions)
-    print_list("to create or replace:", plan.changed)
-    print_names(title, plan.surplus)
-    print_list("left out:", plan.left_out)
-    print_names("cannot be sent:", plan.failed)
+    print_names_with_reasons(f"versions {title}", plan.surplus_versions)
+    print_titled_list("to create or replace:", plan.changed)
+    print_names_with_reasons(title, plan.surplus)
+    print_titled_list("left out:", plan.left_out)
+    print_names_with_reasons("cannot be sent:", plan.failed)
 
 
 def _print_result(export: Export, *, as_json: bool) -> None:
@@ -151,10 +153,10 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     click.echo(
         f"the target has {count.present:,} of the {plural_with_commas(count.source, 'object')} of this cluster{others}"
     )
-    print_list("note:", report.differences)
-    print_list("left out, or different:", report.not_copied)
-    print_names("failed:", report.failed)
-    print_names("not replaced:", report.conflicts)
+    print_titled_list("note:", report.differences)
+    print_titled_list("left out, or different:", report.not_copied)
+    print_names_with_reasons("failed:", report.failed)
+    print_names_with_reasons("not replaced:", report.conflicts)
     if export.is_equal:
         click.echo("the export is complete")
     elif report.is_complete and not count.surplus:

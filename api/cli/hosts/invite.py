@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from api.cli.grammar import RenamedOption
-from api.cli.local.host_options import pop_public_access, public_access_options
+from api.cli.local.host_options import pop_public_access_options, public_access_options
 from api.cli.options import DurationType, dir_option, load_cluster_config
 from api.cli.output import print_message
 from api.host.first_start import advice_for_clients
@@ -67,7 +67,7 @@ def invite(
     """
     if replace is not None and hosts not in (None, 1):
         raise click.UsageError("--replace invites exactly one host, so --count must be 1")
-    access, config = pop_public_access(public), load_cluster_config(directory)
+    access, config = pop_public_access_options(public), load_cluster_config(directory)
     secret_file = readable_input_path(secret_file)
     if access is not None:
         access = dataclasses.replace(

@@ -27,7 +27,7 @@ from api.host.joining.shared_secret import read_secret
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from cluster.exit_codes import CommandExit
-from cluster.installed import restarting_if_replaced
+from cluster.installed import restart_on_version_change
 from cluster.linux import require_linux
 from cluster.local.listed_hosts import read_hosts
 from cluster.local.owner import act_as_owner
@@ -126,7 +126,7 @@ def join(
 )
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address.")
-@restarting_if_replaced()
+@restart_on_version_change()
 def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Path | None, **options: Any) -> None:
     """Run one host of a cluster that forms automatically, until Ctrl-C. The host's files are stored in DIRECTORY
     (default ./data).

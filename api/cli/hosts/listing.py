@@ -2,7 +2,7 @@
 
 import click
 
-from api.cli.local.status import do_not_stop_lines
+from api.cli.local.status import critical_host_warning_lines
 from api.cli.options import SelectedCluster, uses_operator_port
 from api.cli.output import format_table, print_json
 from api.client.http import decode
@@ -27,7 +27,7 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
     click.echo(format_table(rows))
     for line in (describe_down(host) for host in facts.hosts if host.state == "down"):
         click.echo(escape_for_terminal(line))
-    for line in do_not_stop_lines(facts):
+    for line in critical_host_warning_lines(facts):
         click.echo(line)
 
 

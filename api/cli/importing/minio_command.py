@@ -9,24 +9,29 @@ from pathlib import Path
 
 import click
 
-from api.cli.importing.printing import finish_with_report, print_plan, with_progress_output
+from api.cli.importing.printing import print_plan, print_report_and_set_exit_code, with_progress_output
 from api.cli.importing.s3_command import jobs_option
 from api.cli.options import cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import Access, existing_cluster_directory, find_access
+from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_access
 from api.client.ports import find_operator_access
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import Report
 from api.migration.importing.run import Options, Plan, plan_import
 from api.migration.minio.drives.client import make_volume_source
 from api.migration.minio.drives.listed import ListingCache
-from api.migration.minio.drives.survey import Survey, survey_volume
+from api.migration.minio.drives.survey import DriveScanResult, scan_minio_drives
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
-from api.migration.minio.drives.volume_import import import_surveyed_volume
+from api.migration.minio.drives.volume_import import import_scanned_drives
 from api.migration.minio.server.ranges import expand_ranges
-from api.migration.minio.takeover.findings import examine_volume
-from api.migration.minio.takeover.plan import TakeoverPlan, format_section, is_move_requested, refuse_partial_volume
+from api.migration.minio.takeover.findings import read_minio_data_and_settings
+from api.migration.minio.takeover.plan import (
+    TakeoverPlan,
+    format_section,
+    is_move_requested,
+    require_no_objects_in_other_cluster,
+)
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.takeover import JOURNAL_FILE, has_cluster
@@ -72,22 +77,22 @@ def minio(
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
     options = Options(jobs=jobs, tags=tags)
     if plan:
-        cluster, reason = _maybe_find_cluster(directory, endpoint)
+        cluster, reason = _find_cluster_for_plan(directory, endpoint)
         planned = plan_import(make_volume_source(volume), cluster, buckets, options)
         if cluster is None and not buckets and not no_users:
             print_message(f"{reason}, so this is the plan for `trilith server` on these folders")
-            _finish_with_takeover_plan(volume, given, planned, as_json=as_json)
+            _print_takeover_plan_and_set_exit_code(volume, given, planned, as_json=as_json)
             return
         if cluster is None:
             print_message(f"{reason}, so this plan assumes an empty cluster, and does not check the free space")
-        _finish_with_import_plan(
-            volume, survey_volume(volume, buckets, users=False), planned, users=not no_users, as_json=as_json
+        _print_import_plan_and_set_exit_code(
+            volume, scan_minio_drives(volume, buckets, users=False), planned, users=not no_users, as_json=as_json
         )
         return
     access, operator = find_access(directory, endpoint), find_operator_access(directory, operator_endpoint or endpoint)
     with ListingCache() as listings, with_progress_output(options) as printing:
-        found, report = survey_volume(volume, buckets, users=False, listings=listings), Report()
-        outcome = import_surveyed_volume(
+        found, report = scan_minio_drives(volume, buckets, users=False, listings=listings), Report()
+        outcome = import_scanned_drives(
             volume, found, access, operator, printing, report, root=None if no_users else ""
         )
     report.settings += found.notes + _describe_minio_config(volume)
@@ -95,11 +100,11 @@ def minio(
         report.settings.append(f"the objects that a takeover has already moved from these folders into {INNER_NAME}")
     # MinIO does not lock its folders, so the only sign that it is still running is that the folders changed during the
     # import.
-    if survey_volume(volume, buckets, users=False).fingerprint != found.fingerprint:
+    if scan_minio_drives(volume, buckets, users=False).fingerprint != found.fingerprint:
         report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
         click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in outcome.created.items()))
-    finish_with_report(report, as_json=as_json, more={"created": outcome.created})
+    print_report_and_set_exit_code(report, as_json=as_json, more={"created": outcome.created})
 
 
 def _expand_folder_ranges(words: tuple[str, ...]) -> list[Path]:
@@ -114,7 +119,7 @@ def _expand_folder_ranges(words: tuple[str, ...]) -> list[Path]:
     return [Path(name).absolute() for name in names]
 
 
-def _maybe_find_cluster(directory: str | None, endpoint: str | None) -> tuple[Access | None, str]:
+def _find_cluster_for_plan(directory: str | None, endpoint: str | None) -> tuple[ConnectionSettings | None, str]:
     """Find the cluster to plan the import against. If no option selects a cluster and none is running, return None and
     the reason."""
     try:
@@ -138,23 +143,27 @@ def _describe_minio_config(volume: Volume) -> list[str]:
     return [f"MinIO's configuration: {', '.join(names)}"] if names else []
 
 
-def _finish_with_takeover_plan(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
+def _print_takeover_plan_and_set_exit_code(volume: Volume, given: list[Path], plan: Plan, *, as_json: bool) -> None:
     """Print how `trilith server` would take over MinIO's folders. Exit with INCOMPLETE if there is not enough space, or
     if anything would be lost."""
     folders = [one / INNER_NAME for one in given]
     if any(map(has_cluster, folders)) and any((one / JOURNAL_FILE).exists() for one in given):
         advice = "Start `trilith server` on the folders to resume an unfinished move"
         raise Refused("TakingOver", f"a move has begun, and the moved objects are in {INNER_NAME}. {advice}")
-    refuse_partial_volume(given)
-    takeover = TakeoverPlan.from_findings(examine_volume(volume), folders, None, moves=bool(is_move_requested()))
+    require_no_objects_in_other_cluster(given)
+    takeover = TakeoverPlan.from_findings(
+        read_minio_data_and_settings(volume), folders, None, moves=bool(is_move_requested())
+    )
     if not as_json:
         click.echo(format_section(takeover.title, takeover.describe()))
     plan = replace(plan, lack_of_space=takeover.describe_space_shortage())
-    _finish_with_import_plan(volume, takeover.findings.survey, plan, users=True, as_json=as_json, root=DEFAULT_ROOT)
+    _print_import_plan_and_set_exit_code(
+        volume, takeover.findings.survey, plan, users=True, as_json=as_json, root=DEFAULT_ROOT
+    )
 
 
-def _finish_with_import_plan(
-    volume: Volume, found: Survey, plan: Plan, *, users: bool, as_json: bool, root: str = ""
+def _print_import_plan_and_set_exit_code(
+    volume: Volume, found: DriveScanResult, plan: Plan, *, users: bool, as_json: bool, root: str = ""
 ) -> None:
     """Print the import plan for the buckets, and the problems found on MinIO's drives. Exit with INCOMPLETE if anything
     would be lost.

@@ -8,7 +8,7 @@ from dataclasses import replace
 import click
 
 from api.cli.output import print_json, print_message
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, plan_import, run_import
@@ -20,7 +20,13 @@ _DIFFERENCES_TITLE = "check these before you switch the applications:"
 
 
 def import_and_print(
-    source: SourceStore, access: Access, buckets: Sequence[str], options: Options, *, plan: bool, as_json: bool
+    source: SourceStore,
+    access: ConnectionSettings,
+    buckets: Sequence[str],
+    options: Options,
+    *,
+    plan: bool,
+    as_json: bool,
 ) -> None:
     """Plan or run an import, and print the result. Exits with INCOMPLETE if an object is not copied."""
     if plan:
@@ -31,10 +37,10 @@ def import_and_print(
         return
     with with_progress_output(options) as printing:
         report = run_import(source, access, buckets, printing)
-    finish_with_report(report, as_json=as_json)
+    print_report_and_set_exit_code(report, as_json=as_json)
 
 
-def finish_with_report(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
+def print_report_and_set_exit_code(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
     """Print the import report. Exit with INCOMPLETE if an object was not copied, or if the source's listing may be
     incomplete."""
     print_report(report, as_json=as_json, more=more)
@@ -84,9 +90,9 @@ def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] 
             f"{human_bytes(each.bytes)}{there}"
         )
     left_out = [text for each in plan.buckets for text in each.not_supported]
-    print_list("not supported by this cluster, or not readable at the source:", left_out)
-    print_list(_DIFFERENCES_TITLE, [*{text: None for each in plan.buckets for text in each.differences}])
-    print_names("cannot be read at the source:", damaged)
+    print_titled_list("not supported by this cluster, or not readable at the source:", left_out)
+    print_titled_list(_DIFFERENCES_TITLE, [*{text: None for each in plan.buckets for text in each.differences}])
+    print_names_with_reasons("cannot be read at the source:", damaged)
     if plan.lack_of_space:
         click.echo(plan.lack_of_space)
 
@@ -155,20 +161,20 @@ def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, ob
     if report.outdated:
         copies = plural_with_commas(report.outdated, "copy is of an object", "copies are of objects")
         click.echo(f"{copies} that the source has since deleted; --follow deletes these copies too")
-    print_list("not copied:", report.not_copied)
-    print_list(_DIFFERENCES_TITLE, report.differences)
-    print_names("failed:", report.failed)
-    print_names("not replaced:", report.conflicts)
+    print_titled_list("not copied:", report.not_copied)
+    print_titled_list(_DIFFERENCES_TITLE, report.differences)
+    print_names_with_reasons("failed:", report.failed)
+    print_names_with_reasons("not replaced:", report.conflicts)
 
 
-def print_names(title: str, names: ReportedItems) -> None:
+def print_names_with_reasons(title: str, names: ReportedItems) -> None:
     """Print the title and each name with its reason. Print nothing if `names` is empty."""
     more = names.count - len(names.first)
     lines = [f"{name}: {reason}" for name, reason in names.first.items()]
-    print_list(title, lines + ([f"and {more:,} more"] if more else []))
+    print_titled_list(title, lines + ([f"and {more:,} more"] if more else []))
 
 
-def print_list(title: str, lines: list[str]) -> None:
+def print_titled_list(title: str, lines: list[str]) -> None:
     """Print the lines below their title, if there are any."""
     if lines:
         click.echo(title)

@@ -5,10 +5,10 @@ import os
 
 import click
 
-from api.cli.importing.printing import finish_with_report, import_and_print, with_progress_output
+from api.cli.importing.printing import import_and_print, print_report_and_set_exit_code, with_progress_output
 from api.cli.options import BUCKET, cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import Access, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
 from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
@@ -88,10 +88,10 @@ def s3(
             follow_source(passes, source, buckets, print_message)
         if not passes.completed_passes:
             report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
-    finish_with_report(report, as_json=as_json)
+    print_report_and_set_exit_code(report, as_json=as_json)
 
 
-def other_store_access(url: str, keys_file: str | None, variable_prefix: str = "SOURCE") -> Access:
+def other_store_access(url: str, keys_file: str | None, variable_prefix: str = "SOURCE") -> ConnectionSettings:
     """Return the endpoint and credentials of another store. The credentials come from `keys_file`, or from the
     environment variables with the prefix `variable_prefix`.
 
@@ -109,4 +109,4 @@ def other_store_access(url: str, keys_file: str | None, variable_prefix: str = "
     if len(values) not in (2, 3) or not all(value.isascii() and value.isprintable() and value for value in values):
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
     ca_file = os.environ.get(f"{variable_prefix}_CA_BUNDLE") or None
-    return Access(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))
+    return ConnectionSettings(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))

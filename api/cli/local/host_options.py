@@ -63,8 +63,8 @@ root_key_option = click.option(
 
 
 def public_access_options[F: Callable[..., Any]](function: F) -> F:
-    """Add the options --public-url, --tls-cert, --tls-key and --tls-name to a command. `pop_public_access` parses
-    them."""
+    """Add the options --public-url, --tls-cert, --tls-key and --tls-name to a command. `pop_public_access_options`
+    parses them."""
     options = (
         click.option(
             "--public-url",
@@ -85,7 +85,7 @@ def public_access_options[F: Callable[..., Any]](function: F) -> F:
     return with_options(function, options)
 
 
-def pop_public_access(given: dict[str, Any]) -> PublicAccess | None:
+def pop_public_access_options(given: dict[str, Any]) -> PublicAccess | None:
     """Remove the values of `public_access_options` from `given`, and return them as a PublicAccess. Return None without
     --public-url.
 
@@ -132,7 +132,7 @@ apis_option = click.option(
 )
 
 
-def cluster_shape_options[**P, R](
+def new_cluster_options[**P, R](
     chunkds: str = "Number of disks to create in the cluster folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Return a decorator that adds an option for each field of `ClusterOptions` to a command that creates a cluster.
@@ -182,7 +182,7 @@ def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True)
             is_external_address(legacy_listen) and not given["insecure_listen"] and given["transport"] != "unix"
         )
         given["address" if is_address else "listen"] = legacy_listen
-    public, members = pop_public_access(given), given.pop("members", None)
+    public, members = pop_public_access_options(given), given.pop("members", None)
     spec = HostSpec(folders=(folder,), public=public, members=members and int(members), **given)
     if is_new and spec.disks and spec.chunkds not in (None, len(spec.disks)):
         raise click.UsageError("each --disk has one chunk daemon; leave out --chunkds")

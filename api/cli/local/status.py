@@ -31,7 +31,7 @@ from api.operator.schema import (
 from cluster.config import FILE_NAME, Address, ChunkdConfig, Config, MemberConfig, load, parse_address
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
-from cluster.local.address import address_advice
+from cluster.local.address import address_change_advice
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_logged_error
 from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
@@ -91,7 +91,7 @@ def _fetch_and_print_status(
         if remote is None and not as_json and (existing_cluster_directory(folder) / FILE_NAME).exists():
             # The pid files are readable even when the API is down.
             _print_processes(list(local_process_states(existing_cluster_directory(folder))))
-            if advice := address_advice(load(existing_cluster_directory(folder) / FILE_NAME)):
+            if advice := address_change_advice(load(existing_cluster_directory(folder) / FILE_NAME)):
                 click.echo(advice)
         raise
     if remote is None:
@@ -135,13 +135,15 @@ def _process_state(name: str, pid_file: Path, config: Config, own_address: Addre
 def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: bool) -> None:
     """Print the state of the cluster, and of the `local` processes."""
     click.echo(f"cluster {facts.cluster_id}  {facts.state}  leader {facts.leader or 'none'}  term {facts.term}")
-    findings = _collect_findings(facts)
+    findings = _collect_status_findings(facts)
     stopped = {process["name"] for process in local if process["state"] == "stopped"}
     sections = {
-        "problems:": [line for one in findings if one.is_problem and not one.progress for line in _finding_lines(one)],
-        "in progress:": [line for one in findings if one.progress for line in _finding_lines(one)],
-        "advice:": [line for one in findings if one.severity == "advice" for line in _finding_lines(one)],
-        "repair:": [*_repair_lines(facts.repair)] if facts.repair else [],
+        "problems:": [
+            line for one in findings if one.is_problem and not one.progress for line in _format_status_finding(one)
+        ],
+        "in progress:": [line for one in findings if one.progress for line in _format_status_finding(one)],
+        "advice:": [line for one in findings if one.severity == "advice" for line in _format_status_finding(one)],
+        "repair:": [*_repair_progress_lines(facts.repair)] if facts.repair else [],
         "backlogs:": [_format_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
         "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
         "workers:": [_format_worker(one) for one in facts.workers if in_full],
@@ -149,13 +151,13 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
     for title, lines in sections.items():
         if lines:
             click.echo("\n  ".join((title, *map(escape_for_terminal, lines))))
-    nodes = _node_lines(facts, stopped, in_full=in_full)
+    nodes = _node_status_lines(facts, stopped, in_full=in_full)
     for line in (
         *nodes,
-        *_verification_lines(facts),
-        *_backup_lines(facts),
-        *_layout_lines(facts),
-        *do_not_stop_lines(facts),
+        *_metadata_verification_lines(facts),
+        *_backup_status_lines(facts),
+        *_capacity_and_fault_tolerance_lines(facts),
+        *critical_host_warning_lines(facts),
     ):
         click.echo(line)
     if local := [process for process in local if in_full or process["state"] != "running"]:
@@ -167,7 +169,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         click.echo(f"--all shows every process and worker{more}")
 
 
-def _collect_findings(facts: StatusFacts) -> list[Finding]:
+def _collect_status_findings(facts: StatusFacts) -> list[Finding]:
     """Return the findings (problems, advice and informational messages) that the server reports, plus those that the
     command derives itself.
 
@@ -184,7 +186,7 @@ def _collect_findings(facts: StatusFacts) -> list[Finding]:
     return found
 
 
-def _finding_lines(finding: Finding) -> Iterator[str]:
+def _format_status_finding(finding: Finding) -> Iterator[str]:
     yield finding.text
     yield from (f"  - {detail}" for detail in finding.details)
     if finding.is_problem and (start := finding.since or finding.seen):
@@ -196,7 +198,7 @@ def _finding_lines(finding: Finding) -> Iterator[str]:
         yield f"  run    {finding.command}"
 
 
-def _node_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
+def _node_status_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iterator[str]:
     """Yield a line with the number of members and disks that are up on a working drive. Then yield a line for each node
     that needs attention, or for every node if `in_full` is set."""
     ups = {
@@ -223,7 +225,7 @@ def _node_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) -> Iter
             yield f"  {service.name:<10} {service.state:<10}{share}{host}".rstrip()
 
 
-def _verification_lines(facts: StatusFacts) -> Iterator[str]:
+def _metadata_verification_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a line with the time of the last metadata verification. The oldest time among the running members is
     used."""
     if times_ms := [one.walked_ms for one in facts.members if one.up]:
@@ -235,7 +237,7 @@ def _verification_lines(facts: StatusFacts) -> Iterator[str]:
         )
 
 
-def _backup_lines(facts: StatusFacts) -> Iterator[str]:
+def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a line for each backup destination, and a hint if there is no full backup."""
     if facts.backups is None:
         if 0 < facts.level < 4:
@@ -255,7 +257,7 @@ def _backup_lines(facts: StatusFacts) -> Iterator[str]:
         yield "backup: no full backup; `trilith backup add FOLDER --full --every 1d` makes one each day"
 
 
-def _layout_lines(facts: StatusFacts) -> Iterator[str]:
+def _capacity_and_fault_tolerance_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield lines about the capacity of the disks, and about the failures that the cluster's layout can survive."""
     if facts.capacity is not None and facts.capacity.file_systems:
         yield describe_space(facts.capacity)
@@ -271,7 +273,7 @@ def _layout_lines(facts: StatusFacts) -> Iterator[str]:
                 f"usable: about {human_bytes(one.usable_bytes)} for new objects erasure-coded {one.k}+{one.m}, {space}"
             )
     if facts.growth is not None:
-        yield from _growth_lines(facts.growth)
+        yield from _storage_growth_lines(facts.growth)
     if len(facts.classes) > 1:
         yield from format_class_table(facts.classes)
     if facts.protection is not None:
@@ -281,7 +283,7 @@ def _layout_lines(facts: StatusFacts) -> Iterator[str]:
         yield from (f"  {line}" for line in facts.protection.summary)
 
 
-def _growth_lines(growth: GrowthFacts) -> Iterator[str]:
+def _storage_growth_lines(growth: GrowthFacts) -> Iterator[str]:
     rate = f"{human_bytes(growth.bytes_per_day)} a day" if growth.bytes_per_day > 0 else "none on the disks"
     full = f"; full in about {human_seconds(growth.full_in_s)}" if growth.full_in_s else ""
     yield f"growth: {rate} in the last {human_seconds(growth.measured_s)}{full}"
@@ -290,7 +292,7 @@ def _growth_lines(growth: GrowthFacts) -> Iterator[str]:
     )
 
 
-def do_not_stop_lines(facts: StatusFacts) -> Iterator[str]:
+def critical_host_warning_lines(facts: StatusFacts) -> Iterator[str]:
     """Yield a "do not stop" line for the hosts that a multi-host cluster currently depends on, with the reason."""
     for reason in dict.fromkeys(host.needed for host in facts.hosts if host.needed and len(facts.hosts) > 1):
         yield escape_for_terminal(
@@ -323,7 +325,7 @@ def _format_chunk_daemon(chunkd: ChunkdFacts) -> str:
     )
 
 
-def _repair_lines(repair: RepairFacts) -> Iterator[str]:
+def _repair_progress_lines(repair: RepairFacts) -> Iterator[str]:
     """Yield lines about the progress of the steward's replica scan or repair."""
     if repair.is_scanning:
         yield f"scanning replicas: {repair.made} created, {plural(repair.checked, 'chunk')} checked so far"

@@ -14,10 +14,10 @@ from api.cli.local.host_options import (
     address_option,
     apply_option,
     build_host_spec,
-    cluster_shape_options,
     copies_option,
     disk_option,
     member_dir_option,
+    new_cluster_options,
     public_access_options,
     root_key_option,
     warn_about_minio_variables,
@@ -43,8 +43,8 @@ from cluster.local.owner import act_as_owner
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.systemd import cluster_unit
 from cluster.local.takeover import has_cluster, refuse_minio_data
-from cluster.local.waiting import refuse_waiting_host
-from cluster.work_folder import active_folder
+from cluster.local.waiting import refuse_if_autojoin_waiting
+from cluster.work_folder import work_folder_if_running
 
 
 @click.command()
@@ -56,7 +56,7 @@ from cluster.work_folder import active_folder
 @root_key_option
 @public_access_options
 @copies_option
-@cluster_shape_options(has_own_listen=True)
+@new_cluster_options(has_own_listen=True)
 def init(directory: str | None, **options: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
@@ -98,7 +98,7 @@ def init(directory: str | None, **options: Any) -> None:
 @public_access_options
 @copies_option
 @apply_option
-@cluster_shape_options()
+@new_cluster_options()
 def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
@@ -118,14 +118,14 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
         refuse_if_running(folder)
     refuse_unfinished_recovery(folder)
     if (folder / FILE_NAME).exists():
-        if change_address(active_folder(folder), spec.address, peers, detach=detach):
+        if change_address(work_folder_if_running(folder), spec.address, peers, detach=detach):
             if spec.apply_file:
                 apply_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
-            sys.exit(_report_start(folder))
+            sys.exit(_print_startup_result(folder))
     elif peers:
         raise click.UsageError(f"--peer needs an existing cluster, but there is none in {folder}")
     if detach:
-        sys.exit(start_and_report(spec))
+        sys.exit(start_host_and_print_outcome(spec))
     run_host(spec)
 
 
@@ -184,7 +184,7 @@ def down(directory: str | None, yes: bool) -> None:
     """
     folder = cluster_directory(directory)
     act_as_owner(folder)
-    refuse_waiting_host(folder)
+    refuse_if_autojoin_waiting(folder)
     if warning := warning_before_stop(folder):
         print_message(f"warning: {warning}")
         if not yes and os.isatty(0) and os.isatty(2):
@@ -202,7 +202,7 @@ def down(directory: str | None, yes: bool) -> None:
             )
 
 
-def start_and_report(spec: HostSpec) -> int:
+def start_host_and_print_outcome(spec: HostSpec) -> int:
     """Start this host in the background, print the outcome, and return the exit code. If the supervisor exits during
     the start, print its output and exit."""
     try:
@@ -210,13 +210,13 @@ def start_and_report(spec: HostSpec) -> int:
     except subprocess.CalledProcessError as exited:
         print_message(exited.output)
         sys.exit(max(exited.returncode, CommandExit.REFUSED))
-    return _report_start(spec.folder)
+    return _print_startup_result(spec.folder)
 
 
-def _report_start(folder: Path) -> int:
+def _print_startup_result(folder: Path) -> int:
     endpoints, config = read_endpoints(folder, needs_api=False), load(folder / FILE_NAME)
     if endpoints.missing is not None:
-        print_message(readiness.describe_missing(endpoints.missing))
+        print_message(readiness.describe_not_ready_reasons(endpoints.missing))
     elif endpoints.operator:
         objects = foreground.display_object_url(config, endpoints.object)
         operator = foreground.display_operator_url(config, endpoints.operator)

@@ -108,7 +108,9 @@ def list_backups(
     if not is_full_backup_destination(folder):
         raise click.UsageError(f"{folder!r} is not a directory, target:NAME or URL")
     has_runs = is_bucket_destination(folder) or backup_root_folder(folder).is_dir()
-    runs, is_complete = full_backup.read_runs(folder, directory, cluster_key_file) if has_runs else ([], True)
+    runs, is_complete = (
+        full_backup.read_backup_run_manifests(folder, directory, cluster_key_file) if has_runs else ([], True)
+    )
     found = [] if is_bucket_destination(folder) else _find_backup_files(Path(folder))
     if as_json:
         files = [{"file": str(file), "snapshot": manifest} for file, manifest in found]
@@ -121,7 +123,7 @@ def list_backups(
                 f"{_format_backup_time(manifest)}  {size:>10}  {manifest.cluster_id}  {escape_for_terminal(str(file))}"
             )
         if runs:
-            full_backup.print_runs(runs)
+            full_backup.print_backup_runs(runs)
             if buckets_of:
                 click.echo("\n".join(["", "buckets", *map(escape_for_terminal, buckets_of(runs[-1].name))]))
         elif is_complete and not found:

@@ -140,7 +140,7 @@ def get(
         open_run(destination, run_name) as saved,
     ):
         if folder == "-":
-            _print_content(saved, name, key)
+            _write_object_to_stdout(saved, name, key)
             return
         if config and into:
             done = restore_into_bucket(config, saved, name, into, overwrite=overwrite)
@@ -161,7 +161,7 @@ def _not_in_backup_error(name: Name, run: str) -> Refused:
     )
 
 
-def _print_content(saved: BackupRunReader, name: Name, customer_key: bytes | None) -> None:
+def _write_object_to_stdout(saved: BackupRunReader, name: Name, customer_key: bytes | None) -> None:
     listed = next(saved.matching_versions(name))[0]
     if listed.key != name.key or listed.delete_marker:
         raise _not_in_backup_error(name, saved.run.name)

@@ -86,7 +86,7 @@ def run_full_backup(
             f"saved run {run.name} to {added.destination}: {_format_run_size(run)}; sent {human_bytes(run.sent_bytes)}"
         )
         if added.removal is not None and added.removal != RunRemovalResult():
-            _print_removal(added.removal)
+            _print_run_removal_result(added.removal)
     if run.mended_files:
         print_message(f"repaired {plural(run.mended_files, 'damaged file')}; the drive of the backup may be failing")
     if added.damaged_runs:
@@ -125,7 +125,9 @@ def _print_resume_hint_on_interrupt() -> Iterator[None]:
         raise
 
 
-def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[list[RunManifest], bool]:
+def read_backup_run_manifests(
+    text: str, directory: str | None, key_file: Path | None
+) -> tuple[list[RunManifest], bool]:
     """Return the manifests of a full backup's readable runs (one run for each time the backup was made), and whether
     all runs were readable. Print the error for each unreadable run."""
     unreadable: dict[str, Corrupt | Refused] = {}
@@ -136,7 +138,7 @@ def read_runs(text: str, directory: str | None, key_file: Path | None) -> tuple[
     return runs, not unreadable
 
 
-def print_runs(runs: list[RunManifest]) -> None:
+def print_backup_runs(runs: list[RunManifest]) -> None:
     rows = [["run", "taken at", "content", "sent", "lost objects", "cluster"]]
     for run in runs:
         sizes = human_bytes(run.content_bytes), human_bytes(run.sent_bytes)
@@ -230,7 +232,7 @@ def remove(
     if as_json:
         print_json(removal)
     else:
-        _print_removal(removal)
+        _print_run_removal_result(removal)
     if removal.locked:
         sys.exit(CommandExit.INCOMPLETE)
 
@@ -251,7 +253,7 @@ def _format_run_size(run: RunManifest) -> str:
     return f"{human_bytes(run.content_bytes)} of content, {human_bytes(run.metadata.size)} of metadata"
 
 
-def _print_removal(removal: RunRemovalResult) -> None:
+def _print_run_removal_result(removal: RunRemovalResult) -> None:
     click.echo(f"removed {plural(len(removal.removed), 'run')}, and freed {human_bytes(removal.freed_bytes)}")
     if removal.locked or removal.locked_bytes:
         what = f"{plural(len(removal.locked), 'run')} and {human_bytes(removal.locked_bytes)} of unreferenced data"

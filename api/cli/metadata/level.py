@@ -48,7 +48,7 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
             return now, members
         target = wanted or now + 1
         for step in range(min(now + 1, target), target + 1):
-            await raise_level_to(operator.client, step, members)
+            await raise_feature_level_to(operator.client, step, members)
         if target <= now:
             print_message(f"nothing was changed, because the cluster has level {now} already")
         return max(now, target), members
@@ -71,7 +71,7 @@ def _newest_version(members: Sequence[MemberListing]) -> str:
     return max(versions, key=lambda version: [int(number) for number in re.findall(r"\d+", version)])
 
 
-async def raise_level_to(client: MetaClient, level: int, members: Sequence[MemberListing] = ()) -> None:
+async def raise_feature_level_to(client: MetaClient, level: int, members: Sequence[MemberListing] = ()) -> None:
     """Raise the cluster's feature level to `level`, which must be one above the current level.
 
     Raises Refused (UnknownLevel) if a member is down or runs an older release; the message lists those members. Also

@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from api.cli.local.host_options import make_folders_absolute, resolve_member_folders
-from api.cli.local.up import start_and_report
+from api.cli.local.up import start_host_and_print_outcome
 from api.cli.options import directory_argument, json_option, plan_option, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message
 from api.cli.printer import Printer
@@ -31,7 +31,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.hints import other_cluster_advice
 from cluster.local.public import name_constraint_advice
 from cluster.local.restored import MADE_FILE, RECOVERY_FOLDER
-from cluster.local.setup import referenced_files, unpack_setup
+from cluster.local.setup import decode_host_config_backup, referenced_files
 from cluster.local.supervisor import supervisor_pid
 from cluster.text import plural
 from metaraft.rebuild.logs import LogPosition
@@ -112,7 +112,9 @@ def recover(directory: str, yes: bool, as_json: bool, **given: Any) -> None:
 
     options, folder, code = RecoveryOptions(**given), cluster_directory(directory), 0
     require_new_drives(folder, options.new_drives)
-    with recover_cluster(folder, options, ReviewCallbacks(partial(print_findings, as_json=as_json), ask)) as plan:
+    with recover_cluster(
+        folder, options, ReviewCallbacks(partial(print_recovery_report, as_json=as_json), ask)
+    ) as plan:
         if not options.plan:
             with redirect_stdout(sys.stderr if as_json else sys.stdout):
                 if options.new_drives:
@@ -131,7 +133,7 @@ def _start_recovered_cluster(folder: Path, plan: steps.RecoveryPlan, options: Re
         # `trilith server` takes its console port from the command line, and no file records it, so use any free port.
         is_any = options.admin_port is None and config.is_server and not config.s3.public_operator
         admin_port = 0 if is_any else options.admin_port
-        code = start_and_report(HostSpec(folders=(folder,), port=options.port, admin_port=admin_port))
+        code = start_host_and_print_outcome(HostSpec(folders=(folder,), port=options.port, admin_port=admin_port))
     for disk in sorted({*plan.disks} - {str(config.path(node.directory)) for node in config.chunkd}):
         print_message(
             f"{disk} has disappeared since the report, so objects may be unreadable; mount it, "
@@ -148,11 +150,11 @@ def _start_recovered_cluster(folder: Path, plan: steps.RecoveryPlan, options: Re
     return code
 
 
-def print_findings(findings: RecoveryFindings, *, as_json: bool) -> None:
+def print_recovery_report(findings: RecoveryFindings, *, as_json: bool) -> None:
     """Print the recovery report, before anything is changed: the metadata sources, disks, unreadable objects and
     warnings."""
     state, census = findings.state.snapshot, findings.census
-    sources = [_source_row(one, findings) for one in findings.found.sources]
+    sources = [_metadata_source_row(one, findings) for one in findings.found.sources]
     warnings = [
         *_damage_warnings(findings),
         *_lost_change_warnings(findings),
@@ -204,7 +206,7 @@ def print_findings(findings: RecoveryFindings, *, as_json: bool) -> None:
     click.echo("\n  ".join(("Warnings:", *map(escape_for_terminal, warnings))))
 
 
-def _source_row(one: MetadataSource, findings: RecoveryFindings) -> dict[str, str]:
+def _metadata_source_row(one: MetadataSource, findings: RecoveryFindings) -> dict[str, str]:
     state = findings.state.snapshot
     if one.cluster_id not in ("", state.cluster_id):
         remark = f"not used; --from {one.cluster_id} chooses it"
@@ -234,7 +236,7 @@ def _damage_warnings(findings: RecoveryFindings) -> Iterator[str]:
     for one in findings.found.sources:
         if one.damage:
             yield f"The {one.kind} {one.path} is damaged, and may have had additional objects: {one.damage}"
-        if (packed := one.read_packed_setup()) and unpack_setup(packed) is None:
+        if (packed := one.read_packed_setup()) and decode_host_config_backup(packed) is None:
             yield f"The settings in {one.path} are damaged, or were written by a later release."
     if unknown := findings.census.unknown_files:
         files = plural(unknown, "file on the disks belongs", "files on the disks belong")

@@ -13,9 +13,9 @@ import msgspec
 from api.cli.local.host_options import (
     address_option,
     build_host_spec,
-    cluster_shape_options,
     disk_option,
     member_dir_option,
+    new_cluster_options,
     public_access_options,
 )
 from api.cli.metadata.full_backup import run_option
@@ -77,7 +77,7 @@ from cluster.text import human_bytes, plural
 @disk_option
 @member_dir_option
 @public_access_options
-@cluster_shape_options(
+@new_cluster_options(
     "Number of disks to create in the cluster folder (default 3, or as many as its erasure coding needs; "
     "none for a backup file)."
 )

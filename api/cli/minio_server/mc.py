@@ -15,7 +15,7 @@ from api.cli.minio_server.mc_aliases import (
     INSECURE_META_KEY,
     McGroup,
     RemotePath,
-    parse_remote_or_path,
+    parse_remote_or_local_path,
     run_trilith_command,
     target_argument,
     targets_argument,
@@ -74,8 +74,8 @@ def rb(targets: tuple[RemotePath, ...], force: bool) -> None:
 
 
 @mc.command()
-@click.argument("sources", type=parse_remote_or_path, nargs=-1, required=True)
-@click.argument("target", type=parse_remote_or_path)
+@click.argument("sources", type=parse_remote_or_local_path, nargs=-1, required=True)
+@click.argument("target", type=parse_remote_or_local_path)
 @_recursive_option
 def cp(sources: tuple[RemotePath | str, ...], target: RemotePath | str, recursive: bool) -> None:
     """Copy files and objects. A source folder without a trailing slash is copied as a subfolder of TARGET."""
@@ -95,11 +95,11 @@ def _is_folder(location: RemotePath | str) -> bool:
     if isinstance(location, str):
         return os.path.isdir(location)
     with suppress_refused("AccessDenied"):
-        return str(location).endswith("/") or _has_entries(location)
+        return str(location).endswith("/") or _is_non_empty(location)
     return False
 
 
-def _has_entries(location: RemotePath | str) -> bool:
+def _is_non_empty(location: RemotePath | str) -> bool:
     if isinstance(location, str):
         return any(Path(location).glob("*"))
     with S3Client(location.access) as client:
@@ -108,13 +108,13 @@ def _has_entries(location: RemotePath | str) -> bool:
 
 
 @mc.command()
-@click.argument("source", type=parse_remote_or_path)
-@click.argument("target", type=parse_remote_or_path)
+@click.argument("source", type=parse_remote_or_local_path)
+@click.argument("target", type=parse_remote_or_local_path)
 @click.option("--overwrite", is_flag=True)
 @click.option("--remove", is_flag=True)
 def mirror(source: RemotePath | str, target: RemotePath | str, overwrite: bool, remove: bool) -> None:
     """Copy new and changed files from SOURCE to TARGET."""
-    if not overwrite and _has_entries(target):
+    if not overwrite and _is_non_empty(target):
         raise click.UsageError(
             "the mc in this image always replaces changed files, so a non-empty target needs --overwrite"
         )

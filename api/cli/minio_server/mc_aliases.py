@@ -13,7 +13,7 @@ import click
 
 from api.cli.commands import LISTED_COMMANDS, LazyCommand
 from api.cli.grammar import load_command
-from api.client.endpoint import Access, require_endpoint, validate_keys
+from api.client.endpoint import ConnectionSettings, require_endpoint, validate_keys
 from api.migration.minio.server.settings import WELL_KNOWN_KEY, given_root_key
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused
@@ -27,7 +27,7 @@ _HOST_VARIABLE = re.compile(r"(https?://)([^:]+):(.+)@([^@]+)")
 class RemotePath(NamedTuple):
     """A parsed `ALIAS/BUCKET/KEY` argument, with the endpoint and credentials of the alias."""
 
-    access: Access
+    access: ConnectionSettings
     bucket: str
     key: str
 
@@ -45,7 +45,7 @@ class RemotePath(NamedTuple):
         return self.bucket
 
 
-def _resolve_alias(alias: str) -> Access | None:
+def _resolve_alias(alias: str) -> ConnectionSettings | None:
     """Return the endpoint and credentials of an alias, or None if the alias is unknown.
 
     As in Bitnami's image, the alias `local` is predefined with the container's root key.
@@ -62,7 +62,9 @@ def _resolve_alias(alias: str) -> Access | None:
         url, user, password = "http://localhost:9000", key.access_key, key.secret_key
     else:
         return None
-    given = Access(require_endpoint(url), user, password, os.environ.get("MC_CA_FILE") or None, confirmed=False)
+    given = ConnectionSettings(
+        require_endpoint(url), user, password, os.environ.get("MC_CA_FILE") or None, confirmed=False
+    )
     access = validate_keys(given, f"the alias {alias}")
     if click.get_current_context().meta[INSECURE_META_KEY] and (parts := urlsplit(url)).scheme == "https":
         shown = ssl.get_server_certificate((parts.hostname or "", parts.port or 443), timeout=30)
@@ -70,15 +72,15 @@ def _resolve_alias(alias: str) -> Access | None:
     return access
 
 
-def parse_remote_or_path(text: str) -> RemotePath | str:
+def parse_remote_or_local_path(text: str) -> RemotePath | str:
     """Parse an argument as ALIAS/BUCKET/KEY if it starts with a known alias, and otherwise as a local path."""
     alias, bucket, key = (*text.split("/", 2), "", "")[:3]
     return RemotePath(access, bucket, key) if (access := _resolve_alias(alias)) else os.path.join(".", text)
 
 
-def parse_remote(text: str) -> RemotePath:
+def parse_remote_path(text: str) -> RemotePath:
     """Parse an ALIAS/BUCKET/KEY argument. Raises Refused (NoProfile) if the alias is unknown."""
-    if isinstance(location := parse_remote_or_path(text), str):
+    if isinstance(location := parse_remote_or_local_path(text), str):
         raise Refused("NoProfile", f"there is no alias {text.partition('/')[0]!r}; `mc alias set` adds one")
     return location
 
@@ -107,5 +109,5 @@ class McGroup(click.Group):
         return command
 
 
-target_argument = click.argument("target", type=parse_remote)
-targets_argument = click.argument("targets", type=parse_remote, nargs=-1, required=True)
+target_argument = click.argument("target", type=parse_remote_path)
+targets_argument = click.argument("targets", type=parse_remote_path, nargs=-1, required=True)

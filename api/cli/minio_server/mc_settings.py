@@ -13,7 +13,7 @@ from api.cli.grammar import command_variant
 from api.cli.minio_server.mc_admin import call_admin
 from api.cli.minio_server.mc_aliases import McGroup, RemotePath, run_trilith_command, target_argument
 from api.client.s3 import S3Client, s3_path
-from api.client.s3_writes import put_document, tagging_document
+from api.client.s3_writes import put_object_subresource, tagging_document
 from api.core.access.policies.minio import as_list
 from api.migration.minio.server.buckets import ANONYMOUS_MODES, Statement, apply_anonymous_mode
 from api.protocols.s3.protocol import xml
@@ -41,7 +41,7 @@ def _get_bucket_setting(target: RemotePath, setting: str) -> bytes:
 
 def _put_bucket_setting(target: RemotePath, setting: str, document: bytes) -> None:
     with S3Client(target.access) as client:
-        put_document(client, s3_path(target.bucket_without_key), {setting: ""}, document)
+        put_object_subresource(client, s3_path(target.bucket_without_key), {setting: ""}, document)
 
 
 def _add_setting_element(
@@ -254,7 +254,7 @@ def set_tags(target: RemotePath, tags: str) -> None:
     """Replace the tags of a bucket or an object."""
     document = tagging_document(dict(parse_qsl(tags, keep_blank_values=True)))
     with S3Client(target.access) as client:
-        put_document(client, s3_path(target.bucket, target.key), {"tagging": ""}, document)
+        put_object_subresource(client, s3_path(target.bucket, target.key), {"tagging": ""}, document)
 
 
 @encrypt.command("set")

@@ -31,7 +31,7 @@ from cluster.errors import Unavailable
 from cluster.identity import make_token, read_token, uses_tcp
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
-from cluster.local.public import CA_CERTIFICATE, has_public_ca
+from cluster.local.public import CA_CERTIFICATE, has_own_client_facing_ca
 from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
@@ -94,7 +94,7 @@ def scrape_config(directory: str | None) -> None:
         "scrape_configs:",
         "  - job_name: trilith",
         f"    scheme: {'https' if is_public else running.scheme}",
-        *(tls_lines if is_public and has_public_ca(tls) else ()),
+        *(tls_lines if is_public and has_own_client_facing_ca(tls) else ()),
         "    authorization:",
         f"      credentials_file: {json.dumps(str(config.display_path(config.metrics.token_file)))}",
         "    static_configs:",
@@ -136,7 +136,7 @@ def _scrape_targets(folder: Path, config: Config, running: str) -> list[str]:
     """Return the addresses of all operator ports. Print a warning if Prometheus may be unable to reach one of them."""
     host, port = parse_listen(running)
     is_open = listens_on_all_addresses(port)
-    targets = find_scrape_targets(config, _read_nodes(folder), running, is_open=is_open)
+    targets = find_scrape_targets(config, _fetch_members_and_disks(folder), running, is_open=is_open)
     how = _OPEN_OPERATOR_PORT_HINT.format(port=port)
     if is_loopback(host) and not is_open:
         print_message(
@@ -150,7 +150,7 @@ def _scrape_targets(folder: Path, config: Config, running: str) -> list[str]:
     return targets
 
 
-def _read_nodes(folder: Path) -> list[Node]:
+def _fetch_members_and_disks(folder: Path) -> list[Node]:
     """Return the members and disks from the cluster status, with their hosts. Print a warning if the list may be
     incomplete."""
     try:

@@ -40,10 +40,12 @@ def _stat_panel(title: str, expression: str, unit: str = "short", legend: str = 
 
 
 def _graph_panel(title: str, unit: str, *queries: str | tuple[str, str]) -> Panel:
-    return Panel(title, unit, tuple((one, _legend(one)) if isinstance(one, str) else one for one in queries))
+    return Panel(
+        title, unit, tuple((one, _grafana_legend_template(one)) if isinstance(one, str) else one for one in queries)
+    )
 
 
-def _legend(expression: str) -> str:
+def _grafana_legend_template(expression: str) -> str:
     """Build a Grafana legend template from the labels in the expression's `by (...)` clause."""
     labels = expression.partition(" by (")[2].partition(")")[0].split(", ")
     return " ".join(f"{{{{{label}}}}}" for label in labels if label != "le")
@@ -221,7 +223,12 @@ def _panel_json(panel: Panel) -> dict[str, Any]:
         "fieldConfig": {"defaults": defaults, "overrides": overrides},
         "options": shown,
         "targets": [
-            {"refId": chr(ord("A") + number), "expr": restrict_to_job(expression), "legendFormat": legend} | instant
+            {
+                "refId": chr(ord("A") + number),
+                "expr": restrict_to_selected_prometheus_job(expression),
+                "legendFormat": legend,
+            }
+            | instant
             for number, (expression, legend) in enumerate(panel.queries)
         ],
     }
@@ -232,6 +239,6 @@ def _colour_override(series: str, colour: str) -> dict[str, Any]:
     return {"matcher": {"id": "byName", "options": series}, "properties": [colours]}
 
 
-def restrict_to_job(expression: str) -> str:
+def restrict_to_selected_prometheus_job(expression: str) -> str:
     """Restrict an expression to the cluster (job) that is selected in the dashboard."""
     return _METRIC.sub(lambda found: f'{found[1]}{{job="$job"{"," if found[2] else "}"}', expression)

@@ -9,7 +9,7 @@ import msgspec
 
 from api.cli.options import TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import print_message
-from api.cli.times import TIME_EXAMPLES, read_time
+from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
 from api.client.endpoint import existing_cluster_directory, find_remote_access
 from api.client.http import Client, decode
 from api.client.ports import find_operator_access
@@ -25,7 +25,7 @@ FOLLOW_INTERVAL_S = 1.0
 
 
 def _parse_since_option(_context: click.Context, _option: click.Parameter, typed: str | None) -> str:
-    if (time_ms := 0 if typed is None else read_time(typed, allows_date_only=True)) is None:
+    if (time_ms := 0 if typed is None else parse_time_and_print_interpretation(typed, allows_date_only=True)) is None:
         raise click.BadParameter(f"{typed!r} is not a time such as {TIME_EXAMPLES}")
     return iso_time(time_ms).removesuffix("Z") if time_ms else ""
 

@@ -11,9 +11,9 @@ from api.cli.bucket_snapshots import settings
 from api.cli.objects.bucket_encryption import default_encryption_options, set_encryption
 from api.cli.objects.caching import caching_options, set_caching
 from api.cli.objects.compression import compression_options, set_compression
-from api.cli.objects.rewrites import encrypt_existing, rewrite_options
+from api.cli.objects.rewrites import encrypt_existing, object_rewrite_options
 from api.cli.objects.watch import set_change_feed
-from api.cli.quotas import quota_body, quota_options, rate_limit_options, rate_limits_body
+from api.cli.quotas import quota_options, quota_request_fields, rate_limit_options, rate_limit_request_fields
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
 
@@ -53,7 +53,7 @@ def bucket_setting_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         caching_options,
         default_encryption_options,
         compression_options,
-        rewrite_options,
+        object_rewrite_options,
         quota_options,
         rate_limit_options,
     )
@@ -120,7 +120,7 @@ class BucketChanges:
             return decode(client.send_json("PUT", f"{bucket_path(bucket)}/{setting}", body), dict[str, Any])
 
         found: dict[str, Any] = {}
-        if limits := quota_body(self.quota, self.quota_objects):
+        if limits := quota_request_fields(self.quota, self.quota_objects):
             found |= put("quota", limits)
         if self.encrypt is not None:
             found["encryption"] = set_encryption(client, bucket, encrypt=self.encrypt, key=self.key)
@@ -147,6 +147,6 @@ class BucketChanges:
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
         # Set the rate limits last, so that they do not slow the requests for the other changes.
-        if rates := rate_limits_body(self.limit_requests, self.limit_bytes):
+        if rates := rate_limit_request_fields(self.limit_requests, self.limit_bytes):
             found["limits"] = put("limits", rates)
         return found

@@ -14,7 +14,7 @@ from api.cli.objects.bucket_changes import BucketChanges, bucket_setting_options
 from api.cli.objects.bucket_encryption import describe_encryption
 from api.cli.objects.caching import describe_caching
 from api.cli.objects.compression import describe_compression
-from api.cli.objects.rewrites import describe_rewriting, print_rewrite_plan
+from api.cli.objects.rewrites import describe_rewrite_progress, print_rewrite_plan
 from api.cli.objects.watch import describe_feed
 from api.cli.options import BUCKET, SelectedCluster, bypass_option, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
@@ -106,7 +106,7 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
         raise click.UsageError("--force needs --recursive")
     locked = SkippedObjects("could not be deleted because of a lock, so the bucket was kept")
     with cluster.client() as client:
-        found = _fetch_if_allowed(client, bucket_path(bucket)) if recursive else {}
+        found = _fetch_setting_if_allowed(client, bucket_path(bucket)) if recursive else {}
         # If `bucket` is a snapshot alias, the response describes the underlying bucket, so compare the names.
         keeps_past = found.get("keeps_past") and found["name"] == bucket
         if keeps_past and not force:
@@ -193,20 +193,22 @@ def _print_listing(pages: Iterable[ObjectPage | VersionPage], *, versions: bool,
             prefixes += page.prefixes
             continue
         for prefix in page.prefixes:
-            click.echo(f"{'':<{78 if versions else 40}}{_class_column(None, long=long)}{escape_for_terminal(prefix)}")
+            click.echo(
+                f"{'':<{78 if versions else 40}}{_storage_class_column(None, long=long)}{escape_for_terminal(prefix)}"
+            )
         for entry in found:
             size, version = str(entry.size), ""
             if isinstance(entry, VersionEntry):
                 size, version = "deleted" if entry.delete_marker else size, f"{entry.version_id:<36}  "
             click.echo(
                 f"{entry.created:<24}  {size:>12}  "
-                f"{version}{_class_column(entry, long=long)}{escape_for_terminal(entry.key)}"
+                f"{version}{_storage_class_column(entry, long=long)}{escape_for_terminal(entry.key)}"
             )
     if as_json:
         print_json({"versions" if versions else "objects": entries, "prefixes": prefixes})
 
 
-def _class_column(entry: ObjectEntry | VersionEntry | None, *, long: bool) -> str:
+def _storage_class_column(entry: ObjectEntry | VersionEntry | None, *, long: bool) -> str:
     is_stored = entry is not None and not (isinstance(entry, VersionEntry) and entry.delete_marker)
     name = (entry.storage_class or "STANDARD") if entry is not None and is_stored else ""
     return f"{escape_for_terminal(name):<19}  " if long else ""
@@ -240,17 +242,22 @@ def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
         with suppress_refused("NoSuchPath"):  # older releases do not have the routes for quotas or rate limits
             found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
-            if any((rates := _fetch_if_allowed(client, f"{bucket_path(name)}/limits")).values()):
+            if any((rates := _fetch_setting_if_allowed(client, f"{bucket_path(name)}/limits")).values()):
                 found["limits"] = rates
-        found |= _fetch_if_allowed(client, f"{bucket_path(name)}/access")
+        found |= _fetch_setting_if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
-            found["feed"] = _fetch_if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
-        if found.get("encrypted") and (encryption := _fetch_if_allowed(client, f"{bucket_path(name)}/encryption")):
+            found["feed"] = _fetch_setting_if_allowed(client, f"{bucket_path(name)}/feed") or {
+                "feed": True,
+                "switched": True,
+            }
+        if found.get("encrypted") and (
+            encryption := _fetch_setting_if_allowed(client, f"{bucket_path(name)}/encryption")
+        ):
             found["encryption"] = encryption
-        if found.get("keeps_past") and (past := _fetch_if_allowed(client, f"{bucket_path(name)}/snapshots")):
+        if found.get("keeps_past") and (past := _fetch_setting_if_allowed(client, f"{bucket_path(name)}/snapshots")):
             found["past"] = past
         if found.get("object_lock"):
-            found["lock"] = {"enabled": True} | _fetch_if_allowed(client, f"{bucket_path(name)}/lock")
+            found["lock"] = {"enabled": True} | _fetch_setting_if_allowed(client, f"{bucket_path(name)}/lock")
     if as_json:
         print_json(found)
         return
@@ -261,24 +268,24 @@ def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
     for line in settings.describe_snapshots(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
-    _print_feed(found)
+    _print_change_feed_setting(found)
     _print_caching(found)
     if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")
     if "lock" in found:
-        click.echo(f"  {describe_lock(found['lock'])}")
+        click.echo(f"  {describe_object_lock(found['lock'])}")
     if "access" in found:
         _print_access(found)
 
 
-def _fetch_if_allowed(client: Client, path: str) -> dict[str, Any]:
+def _fetch_setting_if_allowed(client: Client, path: str) -> dict[str, Any]:
     """Fetch a bucket setting. Return an empty dict if the user may not read that setting."""
     with suppress_refused("AccessDenied"):
         return decode(client.call("GET", path), dict[str, Any])
     return {}
 
 
-def describe_lock(found: dict[str, Any]) -> str:
+def describe_object_lock(found: dict[str, Any]) -> str:
     """Format a bucket's object lock setting as one line."""
     if not found["enabled"]:
         return "object lock is off"
@@ -323,7 +330,7 @@ def _print_changes(title: str, found: dict[str, Any]) -> None:
         click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
     for line in settings.describe_changes(found):
         click.echo(f"  {line}")
-    _print_feed(found)
+    _print_change_feed_setting(found)
     _print_caching(found)
     if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")
@@ -339,7 +346,7 @@ def _print_compression(found: dict[str, Any]) -> None:
         click.echo(f"  {describe_compression(found)}")
 
 
-def _print_feed(found: dict[str, Any]) -> None:
+def _print_change_feed_setting(found: dict[str, Any]) -> None:
     if "feed" in found:
         click.echo(f"  {describe_feed(msgspec.convert(found['feed'], BucketFeed))}")
 
@@ -376,7 +383,7 @@ def _print_redundancy(found: dict[str, Any]) -> None:
     else:
         scheme, files, needed = f"copies {found['copies']}", "copies", found["copies"]
     click.echo(f"  {scheme}{', older objects are being converted' if found['converting'] else ''}")
-    for line in describe_rewriting(found):
+    for line in describe_rewrite_progress(found):
         click.echo(f"  {line}")
     if found["disks"] < needed:
         click.echo(f"  degraded: {needed} {files} need {needed} disks, and there are {found['disks']}")

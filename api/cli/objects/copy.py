@@ -14,7 +14,7 @@ import click
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.objects.objects import (
-    access_with_options,
+    access_with_encryption_and_storage_class,
     class_option,
     download,
     print_results_on_exit,
@@ -32,7 +32,7 @@ from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name_or_file
 from api.client import listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption_support
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
@@ -88,10 +88,10 @@ def cp(
     trilith cp --version-id ID s3://photos/cat.jpg s3://photos/cat.jpg
     """
     refuse_version_with_recursive(version, recursive=recursive)
-    plain = access_with_options(cluster, {})
+    plain = access_with_encryption_and_storage_class(cluster, {})
     with Client(plain) as client:
         direction = _copy_direction(client, source, target, recursive=recursive)
-    access = access_with_options(cluster, encryption, storage_class)
+    access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
     if direction == "upload":
         if version is not None or has_source_key:
@@ -118,11 +118,11 @@ def _copy_direction(client: Client, source: str, target: str, *, recursive: bool
 
     Raises click.UsageError if both are files, and Refused (NoSuchBucket) if the source is neither a file nor a bucket.
     """
-    if _is_path(source) and _is_path(target):
+    if _is_local_path(source) and _is_local_path(target):
         raise click.UsageError(f"{source!r} and {target!r} are both files; write s3://BUCKET/KEY for one of them")
-    if _is_path(target):
+    if _is_local_path(target):
         return "download"
-    if _is_path(source):
+    if _is_local_path(source):
         return "upload"
     if not _is_url(source) and os.path.lexists(source):
         if not ((recursive or names.parse_name(source).key) and _starts_with_bucket(client, source)):
@@ -141,7 +141,7 @@ def _copy_direction(client: Client, source: str, target: str, *, recursive: bool
     return "inside"
 
 
-def _is_path(text: str) -> bool:
+def _is_local_path(text: str) -> bool:
     """Return whether an argument is clearly a local path or `-`. No bucket name can begin like these."""
     return text == "-" or names.is_local_path(text) or text.startswith(".")
 
@@ -166,7 +166,7 @@ def _starts_with_bucket(client: Client, text: str) -> bool:
 
 
 @contextmanager
-def _explain_missing_bucket(access: Access, source: str, target: str) -> Iterator[None]:
+def _explain_missing_bucket(access: ConnectionSettings, source: str, target: str) -> Iterator[None]:
     """Replace a missing-bucket error with one that says which argument is at fault, because the user may have meant a
     file."""
     try:
@@ -200,7 +200,7 @@ def _warn_ambiguous_name(text: str) -> None:
 
 
 def _copy_inside_store(
-    access: Access,
+    access: ConnectionSettings,
     source: str,
     target: str,
     version: str | None,
@@ -229,7 +229,9 @@ def _copy_inside_store(
         require_encryption_support(client, names.parse_name(target).bucket)
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
         for origin, goal in pairs:
-            copied.append(objects.copy(client, origin, goal, kept.headers(origin if keeps_encryption else None)))
+            copied.append(
+                objects.copy(client, origin, goal, kept.encryption_headers(origin if keeps_encryption else None))
+            )
     if as_json:
         print_json({"copied": copied})
 

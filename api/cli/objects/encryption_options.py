@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from api.client.encryption import customer_key_headers, named_key_headers
+from api.client.encryption import customer_key_headers, kms_or_sse_s3_headers
 from cluster.errors import Refused
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
@@ -50,7 +50,7 @@ def encryption_options(*, writes: bool = False, copies: bool = False) -> Callabl
         ) -> None:
             if key is not None and (customer_key is not None or not key):
                 raise click.UsageError("--key needs the name of a key, and cannot be combined with --customer-key")
-            headers = named_key_headers(key) if (encrypt or key) and customer_key is None else {}
+            headers = kms_or_sse_s3_headers(key) if (encrypt or key) and customer_key is None else {}
             try:
                 headers |= {} if customer_key is None else customer_key_headers(customer_key)
                 if source_customer_key is not None:

@@ -9,7 +9,7 @@ from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import names
 from api.client.http import Client
-from api.client.inventory import find_inventory, inventory_path, list_inventories, make_report
+from api.client.inventory import find_inventory, inventory_path, list_inventories, run_inventory_report
 from api.client.progress import escape_for_terminal
 from api.core.operations.inventory.configuration import (
     BUCKET_ARN,
@@ -143,7 +143,7 @@ def run(bucket: str, name: str, cluster: SelectedCluster, as_json: bool) -> None
             last_printed = progress
             print_message(escape_for_terminal(progress))
 
-    report = make_report(cluster.client(), bucket, name, print_progress)
+    report = run_inventory_report(cluster.client(), bucket, name, print_progress)
     if as_json:
         print_json({"bucket": bucket, **msgspec.to_builtins(report)})
     else:

@@ -167,7 +167,7 @@ def set_rules(bucket: str, yes: bool, cluster: SelectedCluster, as_json: bool, *
     with cluster.client() as client:
         revision = None
         if isinstance(new, Rule):
-            current = _maybe_fetch_lifecycle(client, bucket)
+            current = _fetch_lifecycle_or_none(client, bucket)
             revision, before = (0, Configuration(())) if current is None else (current.revision, current.config)
             rules = {rule.id: rule for rule in (*before.rules, new)}
             for replaced in (rule for rule in before.rules if rule.id == new.id and rule != new):
@@ -309,7 +309,7 @@ def _fetch_lifecycle(client: Client, bucket: str) -> BucketLifecycle:
     return msgspec.json.decode(client.call("GET", f"{bucket_path(bucket)}/lifecycle").body(), type=BucketLifecycle)
 
 
-def _maybe_fetch_lifecycle(client: Client, bucket: str) -> BucketLifecycle | None:
+def _fetch_lifecycle_or_none(client: Client, bucket: str) -> BucketLifecycle | None:
     with suppress_refused("NoSuchRule"):
         return _fetch_lifecycle(client, bucket)
     return None

@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from api.cli.grammar import CommandGroup
-from api.cli.objects.buckets import describe_lock, put_json
+from api.cli.objects.buckets import describe_object_lock, put_json
 from api.cli.options import (
     BUCKET,
     SelectedCluster,
@@ -19,7 +19,7 @@ from api.cli.options import (
 )
 from api.cli.output import SkippedObjects, confirm, print_json, print_message
 from api.cli.shell.names import complete_bucket, complete_name
-from api.cli.times import read_future_time
+from api.cli.times import parse_future_time_option
 from api.client import listings, names, objects
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
@@ -148,7 +148,9 @@ def set_retention(
     where, mode = parse_object_or_prefix(name, version, recursive=recursive), _retention_mode(compliance)
     period = DefaultRetention(mode, days or 0, years or 0)
     until_ms = (
-        period.retention_from(int(time.time()) * 1000).until_ms if until is None else read_future_time("--until", until)
+        period.retention_from(int(time.time()) * 1000).until_ms
+        if until is None
+        else parse_future_time_option("--until", until)
     )
     end = iso_time(until_ms)
     if compliance and not yes:
@@ -156,12 +158,12 @@ def set_retention(
         confirm()
 
     def change(client: Client, one: names.Name) -> None:
-        path, query = f"{bucket_path(one.bucket)}/retention", _lock_query(one, bypass=bypass)
+        path, query = f"{bucket_path(one.bucket)}/retention", _object_lock_query_params(one, bypass=bypass)
         put_json(client, path, query, mode=mode, until=end).body()
 
     with cluster.client() as client:
         done = f"set {mode.lower()} retention until {end} on"
-        _change_versions(client, where, change, done, recursive=recursive, as_json=as_json)
+        _apply_lock_change_to_versions(client, where, change, done, recursive=recursive, as_json=as_json)
 
 
 @lock.command()
@@ -176,7 +178,9 @@ def clear(
     """Remove the default retention of a bucket, or the retention of an object."""
 
     def change(client: Client, one: names.Name) -> None:
-        client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_lock_query(one, bypass=bypass)).body()
+        client.call(
+            "DELETE", f"{bucket_path(one.bucket)}/retention", query=_object_lock_query_params(one, bypass=bypass)
+        ).body()
 
     # A trailing slash without a key probably comes from an unset variable in a script, as in BUCKET/$KEY.
     if name.endswith("/") and not recursive and not names.parse_name(name).key:
@@ -186,7 +190,9 @@ def clear(
     with cluster.client() as client:
         if recursive or version is not None or (where := names.parse_name(name)).key:
             where = parse_object_or_prefix(name, version, recursive=recursive)
-            _change_versions(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
+            _apply_lock_change_to_versions(
+                client, where, change, "removed the retention of", recursive=recursive, as_json=as_json
+            )
             return
         path = f"{bucket_path(where.bucket)}/lock"
         found = decode(client.call("GET", path), dict[str, Any])
@@ -203,10 +209,12 @@ def _add_legal_hold_command(command_name: str, method: str, done: str, text: str
     @uses_object_port
     def change_hold(name: str, recursive: bool, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
         def change(client: Client, one: names.Name) -> None:
-            client.call(method, f"{bucket_path(one.bucket)}/hold", query=_lock_query(one, bypass=False)).body()
+            client.call(
+                method, f"{bucket_path(one.bucket)}/hold", query=_object_lock_query_params(one, bypass=False)
+            ).body()
 
         where = parse_object_or_prefix(name, version, recursive=recursive)
-        _change_versions(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
+        _apply_lock_change_to_versions(cluster.client(), where, change, done, recursive=recursive, as_json=as_json)
 
 
 _add_legal_hold_command(
@@ -219,11 +227,11 @@ def _retention_mode(compliance: bool) -> RetentionMode:
     return "COMPLIANCE" if compliance else "GOVERNANCE"
 
 
-def _lock_query(name: names.Name, *, bypass: bool) -> dict[str, str]:
+def _object_lock_query_params(name: names.Name, *, bypass: bool) -> dict[str, str]:
     return {"key": name.key, **version_query(name), **({"bypass": "true"} if bypass else {})}
 
 
-def _change_versions(
+def _apply_lock_change_to_versions(
     client: Client,
     where: names.Name,
     change: Callable[[Client, names.Name], None],
@@ -258,4 +266,4 @@ def _versions_below(client: Client, prefix: names.Name) -> Iterator[names.Name]:
 
 
 def _print_bucket_lock(bucket: str, found: dict[str, Any], *, as_json: bool) -> None:
-    print_json({"bucket": bucket, **found}) if as_json else click.echo(describe_lock(found))
+    print_json({"bucket": bucket, **found}) if as_json else click.echo(describe_object_lock(found))

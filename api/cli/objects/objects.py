@@ -24,7 +24,7 @@ from api.cli.output import SkippedObjects, print_json, print_message, progress_m
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption_support
-from api.client.endpoint import Access, find_access
+from api.client.endpoint import ConnectionSettings, find_access
 from api.client.http import Client
 from api.client.name_collisions import NameCollisionGuard
 from api.client.progress import escape_for_terminal
@@ -84,13 +84,13 @@ def put(
     With --recursive, files that are already stored are skipped. A file whose name is not a valid key is skipped too,
     and the exit code is then 8.
     """
-    access = access_with_options(cluster, encryption, storage_class)
+    access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
     upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json)
 
 
 def upload(
-    access: Access,
+    access: ConnectionSettings,
     source: str,
     target: str,
     content_type: str | None,
@@ -117,7 +117,7 @@ def upload(
         kept = EncryptionPreserver(client, names.parse_name(target).bucket)
 
         def put_file(file: Path, name: names.Name, *, replaces: bool = True) -> dict[str, Any]:
-            sent = headers | kept.headers(name if replaces and keeps_encryption else None)
+            sent = headers | kept.encryption_headers(name if replaces and keeps_encryption else None)
             return multipart.put_file(access, client, file, name, progress, sent, options, notices.append)
 
         warn(leading_slash_warning(names.parse_name(target).key))
@@ -125,7 +125,9 @@ def upload(
         if source == "-":
             name = names.parse_name_with_key(target)
             stored.append(
-                objects.put_stream(client, name, progress, headers | kept.headers(name if keeps_encryption else None))
+                objects.put_stream(
+                    client, name, progress, headers | kept.encryption_headers(name if keeps_encryption else None)
+                )
             )
         elif recursive:
             files, _ = files_below(Path(source), names.parse_name(target), skipped)
@@ -142,7 +144,7 @@ def upload(
                 else:
                     stored.append(put_file(file, name, replaces=entry is not None))
         else:
-            name = names.copy_destination(names.parse_name(target), names.with_slashes(source))
+            name = names.copy_destination(names.parse_name(target), names.with_forward_slashes(source))
             stored.append(put_file(Path(source), name))
     if as_json:
         print_json(
@@ -153,7 +155,9 @@ def upload(
     skipped.exit_if_any()
 
 
-def access_with_options(cluster: SelectedCluster, encryption: dict[str, str], storage_class: str = "") -> Access:
+def access_with_encryption_and_storage_class(
+    cluster: SelectedCluster, encryption: dict[str, str], storage_class: str = ""
+) -> ConnectionSettings:
     """Return the cluster's endpoint and credentials, with the encryption headers and storage class to send."""
     return replace(find_access(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
 
@@ -230,10 +234,19 @@ def get(
     With --recursive, an object that cannot be read, or whose key is not a valid file name, is skipped, and the exit
     code is 8.
     """
-    download(access_with_options(cluster, encryption), source, target, version, recursive=recursive, as_json=as_json)
+    download(
+        access_with_encryption_and_storage_class(cluster, encryption),
+        source,
+        target,
+        version,
+        recursive=recursive,
+        as_json=as_json,
+    )
 
 
-def download(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
+def download(
+    access: ConnectionSettings, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool
+) -> None:
     """Download an object or a prefix, for `trilith get` and `trilith cp`."""
     name = names.parse_name(source)
     if recursive and target == "-":
@@ -282,7 +295,7 @@ def fetch_into_folder(
         with skipped.skip_on_error(key):
             file = names.local_file_for_key(folder, key, prefix, folders)
             try:
-                spellings.claim(file)
+                spellings.reserve_path(file)
                 _require_folder(file.parent)
                 if file.is_symlink() and not file.exists():
                     _require_folder(file.resolve().parent, exists=True)
@@ -347,10 +360,10 @@ def _suggest_recursive_on_error(client: Client, name: names.Name) -> Iterator[No
 
 def _single_download_target(name: names.Name, target: str) -> tuple[str, Path]:
     folder = Path(target)
-    if not (names.with_slashes(target).endswith("/") or folder.is_dir()):
+    if not (names.with_forward_slashes(target).endswith("/") or folder.is_dir()):
         return name.key, folder
     file = names.local_file_for_key(folder, name.key, name.key)
-    NameCollisionGuard(folder).claim(file)
+    NameCollisionGuard(folder).reserve_path(file)
     return name.key, file
 
 
@@ -381,7 +394,10 @@ def print_results_on_exit(
 @uses_object_port
 def cat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
-    with Client(access_with_options(cluster, encryption)) as client, progress_meter(quiet=as_json) as progress:
+    with (
+        Client(access_with_encryption_and_storage_class(cluster, encryption)) as client,
+        progress_meter(quiet=as_json) as progress,
+    ):
         objects.get_stream(client, names.parse_name_with_key(name, version), progress)
 
 
@@ -422,7 +438,7 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: S
 @uses_object_port
 def stat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
     """Show the metadata of BUCKET/KEY, or of BUCKET."""
-    with Client(access_with_options(cluster, encryption)) as client:
+    with Client(access_with_encryption_and_storage_class(cluster, encryption)) as client:
         metadata = objects.stat(
             client, names.parse_name(name) if version is None else names.parse_name_with_key(name, version)
         )

@@ -97,22 +97,24 @@ def replicate(
     with cluster.client() as client:
         current = _fetch_replication(client, bucket)
         if remove:
-            _store_replication(client, bucket, current, _without_target(current.config, bucket, name))
+            _store_replication_config(client, bucket, current, _without_rules_for_target(current.config, bucket, name))
         elif name is not None:
             rule = _new_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
-            _store_with_versioning(client, bucket, current, _with_rule(current.config, rule))
+            _store_replication_and_enable_versioning(client, bucket, current, _with_rule(current.config, rule))
             if not no_existing and any(
                 one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules
             ):
                 _resend_missing_versions(client, bucket, name)
         if wait:
-            _request_link_check(client, bucket)
+            _request_replication_recheck(client, bucket)
         found = (
-            _wait_for_links(client, bucket, None, _is_making_progress) if wait else _fetch_replication(client, bucket)
+            _wait_for_replication_targets(client, bucket, None, _is_making_progress)
+            if wait
+            else _fetch_replication(client, bucket)
         )
         _print_replication(client, bucket, found, as_json=as_json)
     if wait and not remove:
-        _require_complete(bucket, found)
+        _require_replication_complete(bucket, found)
 
 
 @click.command()
@@ -149,11 +151,15 @@ def verify(
             _print_replication(client, bucket, _fetch_replication(client, bucket), as_json=as_json)
             return
         client.send_json("POST", _verification_path(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
-        _request_link_check(client, bucket)
-        _wait_for_links(client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error))
-        found = _wait_for_links(client, bucket, name, partial(_is_sending_older_versions, time.monotonic()))
+        _request_replication_recheck(client, bucket)
+        _wait_for_replication_targets(
+            client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error)
+        )
+        found = _wait_for_replication_targets(
+            client, bucket, name, partial(_is_sending_older_versions, time.monotonic())
+        )
         _print_replication(client, bucket, found, as_json=as_json)
-    _require_complete(bucket, found)
+    _require_replication_complete(bucket, found)
     if any(link.verification is None for link in found.links):
         raise Refused("ReplicationFailed", f"the comparison of {bucket!r} was cancelled")
 
@@ -202,14 +208,14 @@ def _is_sending_older_versions(moment: float, link: LinkState) -> bool:
     return link.lag_s > time.monotonic() - moment and not (link.failed or link.error)
 
 
-def _request_link_check(client: Client, bucket: str) -> None:
+def _request_replication_recheck(client: Client, bucket: str) -> None:
     """Ask the steward to recheck the bucket's replication to each target, so that a waiting command does not stop
     because of outdated state."""
     with suppress_refused("AccessDenied"):
-        _post_if_supported(client, f"{bucket_path(bucket)}/replication/check")
+        _post_if_feature_level_allows(client, f"{bucket_path(bucket)}/replication/check")
 
 
-def _wait_for_links(
+def _wait_for_replication_targets(
     client: Client, bucket: str, target: str | None, keeps_waiting: Callable[[LinkState], bool]
 ) -> BucketReplication:
     """Poll the bucket's replication state until `keeps_waiting` is false for `target` (for all targets if it is None),
@@ -230,7 +236,7 @@ def _wait_for_links(
             time.sleep(_POLL_S)
 
 
-def _require_complete(bucket: str, found: BucketReplication) -> None:
+def _require_replication_complete(bucket: str, found: BucketReplication) -> None:
     """Check that the targets are known to have every version, and raise Refused (ReplicationFailed) with the reasons
     otherwise."""
     links, enabled = found.links, {rule.target for rule in found.config.rules if rule.status == "Enabled"}
@@ -248,7 +254,7 @@ def _require_complete(bucket: str, found: BucketReplication) -> None:
 def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
     """Start a comparison with the target, with repair, to resend the versions that the target has lost. The normal
     replication of existing versions would skip them, because they were sent before."""
-    if _post_if_supported(client, _verification_path(bucket), VerifyRequest(target, repair=True)):
+    if _post_if_feature_level_allows(client, _verification_path(bucket), VerifyRequest(target, repair=True)):
         print_message(
             f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"
         )
@@ -256,7 +262,7 @@ def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
         print_message("warning: below feature level 4, versions are sent again only after `trilith replication remove`")
 
 
-def _post_if_supported(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
+def _post_if_feature_level_allows(client: Client, path: str, body: VerifyRequest | None = None) -> bool:
     """Send a POST request that needs feature level 4. Return False if the cluster is below that level."""
     try:
         (client.call("POST", path) if body is None else client.send_json("POST", path, body)).body()
@@ -304,7 +310,7 @@ def _with_rule(config: Configuration, new: Rule) -> Configuration:
     return replace(config, rules=tuple(rules.values()))
 
 
-def _without_target(config: Configuration, bucket: str, target: str | None) -> Configuration:
+def _without_rules_for_target(config: Configuration, bucket: str, target: str | None) -> Configuration:
     if target is not None and all(rule.target != target for rule in config.rules):
         raise Refused("NoSuchRule", f"the bucket {bucket!r} is not replicated to {target!r}", detail={"status": "404"})
     return replace(config, rules=tuple(rule for rule in config.rules if target not in (None, rule.target)))
@@ -316,7 +322,7 @@ def _fetch_replication(client: Client, bucket: str) -> BucketReplication:
     return _NO_REPLICATION
 
 
-def _store_replication(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
+def _store_replication_config(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
     """Store the new replication configuration, or delete it if it has no rules. A concurrent change is refused instead
     of being overwritten."""
     path, headers = f"{bucket_path(bucket)}/replication", {"If-Match": f'"{current.tag}"'}
@@ -329,11 +335,13 @@ def _store_replication(client: Client, bucket: str, current: BucketReplication, 
         client.call("DELETE", path, headers=headers).body()
 
 
-def _store_with_versioning(client: Client, bucket: str, current: BucketReplication, new: Configuration) -> None:
+def _store_replication_and_enable_versioning(
+    client: Client, bucket: str, current: BucketReplication, new: Configuration
+) -> None:
     """Store the replication configuration, and enable versioning if the bucket needs it. Versioning cannot be turned
     off again, so it is enabled only if nothing else is wrong."""
     try:
-        _store_replication(client, bucket, current, new)
+        _store_replication_config(client, bucket, current, new)
     except Refused as error:
         if error.code != "NoVersioning":
             raise
@@ -342,7 +350,7 @@ def _store_with_versioning(client: Client, bucket: str, current: BucketReplicati
             f"enabled versioning of {escape_for_terminal(bucket)}: old versions stay until a lifecycle rule removes "
             "them"
         )
-        _store_replication(client, bucket, current, new)
+        _store_replication_config(client, bucket, current, new)
 
 
 # ---- the output

@@ -23,7 +23,7 @@ note: the objects are encrypted in the background; `trilith bucket show` shows t
   uploads in progress are unencrypted until they complete; copies in other buckets and clusters stay unencrypted"""
 
 
-def rewrite_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+def object_rewrite_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options --existing and --plan to a command."""
     text = "With --encrypt, --compress or --no-compress: also convert the bucket's existing objects."
     existing = click.option("--existing", is_flag=True, help=text)
@@ -67,7 +67,7 @@ def _describe_plan(plan: RewritePlan) -> Iterator[str]:
     yield f"survives  {losses if plan.survives_disks else 'no loss of a disk'}"
 
 
-def describe_rewriting(found: dict[str, Any]) -> Iterator[str]:
+def describe_rewrite_progress(found: dict[str, Any]) -> Iterator[str]:
     """Yield lines about the progress of a bucket's rewrite. Yield nothing if no rewrite is in progress."""
     if found.get("rewriting") is None:
         return

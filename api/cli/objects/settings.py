@@ -17,7 +17,7 @@ from api.cli.options import BUCKET, TEXT, SelectedCluster, read_document, uses_o
 from api.cli.output import print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
-from api.client.endpoint import Access, find_access
+from api.client.endpoint import ConnectionSettings, find_access
 from api.client.http import Client
 from api.client.names import Name
 from api.client.presigned import presigned_link
@@ -196,7 +196,7 @@ def remove_cors(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
 
 
 def _send_setting_request(
-    access: Access, method: str, name: Name, setting: str, document: bytes | None = None
+    access: ConnectionSettings, method: str, name: Name, setting: str, document: bytes | None = None
 ) -> bytes:
     """Send a request for a setting (`cors`, `tagging`) of a bucket or an object. Returns the body of the response."""
     link = urlsplit(presigned_link(access, method, name, _LINK_LIFETIME_S, time.time(), setting=setting))

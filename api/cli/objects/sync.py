@@ -32,7 +32,7 @@ from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
-from api.client.endpoint import Access, find_access
+from api.client.endpoint import ConnectionSettings, find_access
 from api.client.http import Client
 from api.client.name_collisions import fold_case_and_unicode
 from api.client.names import Name
@@ -145,7 +145,7 @@ def _folder_or_bucket(text: str) -> Literal["folder", "bucket"] | None:
 
 
 def sync_to_bucket(
-    access: Access,
+    access: ConnectionSettings,
     client: Client,
     folder: Path,
     target: Name,
@@ -173,7 +173,13 @@ def sync_to_bucket(
                         continue
                     if not options.plan:
                         _upload_file(
-                            access, client, file, name, progress, equal, kept.headers(None if entry is None else name)
+                            access,
+                            client,
+                            file,
+                            name,
+                            progress,
+                            equal,
+                            kept.encryption_headers(None if entry is None else name),
                         )
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:
@@ -189,7 +195,7 @@ def sync_to_bucket(
 
 
 def _upload_file(
-    access: Access,
+    access: ConnectionSettings,
     client: Client,
     file: Path,
     name: Name,
@@ -207,7 +213,7 @@ def _upload_file(
         after = stat_for_fingerprint(file)
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
         if is_same:
-            equal.add(before, name.key, stored["etag"])
+            equal.record_identical(before, name.key, stored["etag"])
         if is_same or time.monotonic() - started < LONG_UPLOAD_S:
             return
     raise Refused("FileChanged", f"{file} changed during every upload attempt; sync it later")
@@ -224,7 +230,7 @@ def _is_uploaded(
     is_known = not options.checksum and equal.is_unchanged(file_stat, entry.key, entry.etag)
     if not is_known and not comparison.has_same_content(client, bucket, entry, file):
         return False
-    equal.add(file_stat, entry.key, entry.etag)
+    equal.record_identical(file_stat, entry.key, entry.etag)
     return True
 
 
@@ -255,7 +261,7 @@ def _sync_to_folder(
     fetch_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
-        _delete_files(folder, kept, options, result)
+        _delete_extra_files(folder, kept, options, result)
 
 
 def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions) -> bool:
@@ -267,7 +273,7 @@ def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, 
     return comparison.has_same_content(client, bucket, entry, file)
 
 
-def _delete_files(folder: Path, kept: list[Path], options: SyncOptions, result: SyncResult) -> None:
+def _delete_extra_files(folder: Path, kept: list[Path], options: SyncOptions, result: SyncResult) -> None:
     """Delete the files below the folder that are not in `kept`, and the folders that this leaves empty."""
 
     def leave_out(error: OSError) -> None:

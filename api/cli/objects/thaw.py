@@ -32,7 +32,11 @@ def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: Se
     """Make an object in an archive storage class readable for a number of days."""
     where = parse_object_or_prefix(name, version, recursive=recursive)
     with cluster.client() as client:
-        count, until = _thaw_prefix(client, where, days) if recursive else (1, _thaw_object(client, where, days))
+        count, until = (
+            _restore_archived_objects_below(client, where, days)
+            if recursive
+            else (1, _restore_archived_object(client, where, days))
+        )
     if as_json:
         print_json({"restored": count, "restored_until": until})
     elif until is None:
@@ -43,14 +47,14 @@ def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: Se
         )
 
 
-def _thaw_object(client: Client, name: names.Name, days: int) -> str:
+def _restore_archived_object(client: Client, name: names.Name, days: int) -> str:
     """Restore one archived object for `days`, and return the time at which the restored copy expires."""
     query = {"key": name.key, "days": str(days), **version_query(name)}
     response = client.call("POST", f"{bucket_path(name.bucket)}/restore", query=query)
     return decode(response, dict[str, str])["restored_until"]
 
 
-def _thaw_prefix(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
+def _restore_archived_objects_below(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
     """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
     expires."""
     count, first = 0, None
@@ -58,7 +62,7 @@ def _thaw_prefix(client: Client, prefix: names.Name, days: int) -> tuple[int, st
         if entry.storage_class is msgspec.UNSET:  # the STANDARD class, which is never an archive
             continue
         try:
-            until = _thaw_object(client, names.Name(prefix.bucket, entry.key), days)
+            until = _restore_archived_object(client, names.Name(prefix.bucket, entry.key), days)
         except Refused as error:
             if error.code not in ("InvalidObjectState", "NoSuchKey"):
                 raise

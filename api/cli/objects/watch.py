@@ -9,7 +9,7 @@ import msgspec
 from api.cli.options import SelectedCluster, uses_object_port
 from api.cli.output import print_message
 from api.cli.shell.names import complete_name
-from api.cli.times import read_time
+from api.cli.times import parse_time_and_print_interpretation
 from api.client import names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path
@@ -83,7 +83,7 @@ def _fetch_first_page(client: Client, where: names.Name, since: str | None) -> C
 def _normalize_since(since: str) -> str:
     """Convert a time in --since to UTC. Other text is returned unchanged, because the server parses cursors and
     `start`."""
-    time_ms = read_time(since, allows_date_only=True)
+    time_ms = parse_time_and_print_interpretation(since, allows_date_only=True)
     return since if time_ms is None else iso_time(time_ms)
 
 

@@ -68,7 +68,7 @@ def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
     address."""
     config = load_cluster_config(directory)
     sharing, folder = ChangePublisher(config), _ensure_tls_folder(config)
-    is_own = public.has_public_ca(folder)
+    is_own = public.has_own_client_facing_ca(folder)
     if not is_own and _current_certificate_file(config) is not None and not (new_ca and names):
         message = "the certificate was issued by an external CA: use `trilith certificate set`, or --new-ca NAME"
         raise Refused("NoAuthority", message)
@@ -81,7 +81,7 @@ def renew(names: tuple[str, ...], new_ca: bool, directory: str | None) -> None:
     else:
         public.require_permitted_names(folder, names)
         public.add_certificate_names(folder, names, [own_host_address(config)])
-        public.extend_validity(folder)
+        public.renew_certificate_dates(folder)
     _distribute_certificate(config, sharing)
     if new_ca:
         print_message("Clients and edges that trust only the previous CA will fail at their next connection.")
@@ -132,7 +132,7 @@ def _print_certificate(config: Config, *, as_json: bool = False) -> None:
         raise Refused("BadKeys", f"{file} has no certificate: {error}") from error
     alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     names, issuer = [str(name.value) for some in alternatives for name in some], found.issuer.rfc4514_string()
-    is_own = public.has_public_ca(file.parent)
+    is_own = public.has_own_client_facing_ca(file.parent)
     limits = public.permitted_names(file.parent) if is_own else None
     if as_json:
         fields = {"names": names, "issuer": issuer, "expires": found.not_valid_after_utc}

@@ -90,7 +90,7 @@ def add(directory: str | None) -> None:
     file = _key_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         sharing = ChangePublisher(config, needs_all=True)
-        _add_next_key(config, read_cluster_keys(file), sharing)
+        _add_next_cluster_key(config, read_cluster_keys(file), sharing)
     step = (
         "run `trilith cluster-key rotate`"
         if sharing.is_shared
@@ -106,13 +106,13 @@ def rotate(directory: str | None) -> None:
     config = load_cluster_config(directory)
     file = _key_file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        _with_metadata(config, lambda meta: _require_feature_level(meta, config))
+        _run_with_metadata_client(config, lambda meta: _require_feature_level(meta, config))
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         # An earlier rotation may have been interrupted after it switched to the new key.
         if keys.next is None and keys.previous:
             sharing.publish_local_files(CLUSTER_KEY)
-            if count := _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config)):
+            if count := _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config)):
                 click.echo(
                     f"{_key_file_for_display(config)} already had a new key; {count} more secret keys were encrypted "
                     "with it"
@@ -120,20 +120,20 @@ def rotate(directory: str | None) -> None:
                 return
         if keys.next is None:
             if not sharing.is_shared and (
-                others := _with_metadata(config, lambda meta: _find_other_hosts(meta, config))
+                others := _run_with_metadata_client(config, lambda meta: _find_other_hosts(meta, config))
             ):
                 message = (
                     f"other hosts ({', '.join(others)}) must have the new key first: see `trilith cluster-key add`"
                 )
                 raise Refused("OtherHosts", message)
-            keys = _add_next_key(config, keys, sharing)
+            keys = _add_next_cluster_key(config, keys, sharing)
         else:
             # The key file may have just been copied to this host, so the API processes may not have loaded it yet.
             sharing.publish_local_files(CLUSTER_KEY)
         keys = keys.with_next_key_activated(datetime.now(UTC))
         write_cluster_keys(file, keys)
         sharing.publish_local_files(CLUSTER_KEY)
-        count = _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config))
+        count = _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config))
     click.echo(
         f"{_key_file_for_display(config)} has a new key; {count} secret keys were encrypted with it. "
         "Keep a copy of the file"
@@ -176,7 +176,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         if sharing.late_hosts:
             message = f"{', '.join(sharing.late_hosts)} may still encrypt with a previous key; start or remove it first"
             raise Refused("KeyInUse", message)
-        count = _with_metadata(config, lambda meta: reencrypt_secrets(meta, keys, config))
+        count = _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config))
         if count:
             message = (
                 f"{count} secret keys were still encrypted with a previous key, "
@@ -200,10 +200,12 @@ def remove(directory: str | None, end_sessions: bool) -> None:
 def _store_previous_keys_in_backups(config: Config) -> None:
     """Store the previous cluster keys in each full backup now, because the backup's next run may come after those keys
     are removed."""
-    found = _with_metadata(
+    found = _run_with_metadata_client(
         config, lambda meta: MetaCalls(meta, config.timings).read_or_default(ListBackups(), BackupsFound())
     )
-    is_paused = _with_metadata(config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())).space.paused
+    is_paused = _run_with_metadata_client(
+        config, lambda meta: MetaCalls(meta, config.timings).read(GetSpace())
+    ).space.paused
     # A cluster whose background work is paused after a restore may be a test restore, which must not write to the real
     # cluster's backups.
     for record in () if is_paused else found.records:
@@ -238,7 +240,7 @@ async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -
             try:
                 found = await calls.read(GetAccessKey(access_key))
                 sealed = found.key.sealed_secret
-                if not sealer.is_current(sealed):
+                if not sealer.is_encrypted_with_current_key(sealed):
                     changed[access_key] = (sealed, sealer.seal(sealer.unseal(sealed, access_key), access_key))
             except Refused as error:
                 if error.code != "NoSuchAccessKey":  # the key was removed after it was listed
@@ -272,7 +274,7 @@ async def _find_other_hosts(meta: Metadata, config: Config) -> list[str]:
     return sorted(host for host in {parse_listen(each)[0] for each in addresses} if not is_this_host(host))
 
 
-def _add_next_key(config: Config, keys: ClusterKeys, sharing: ChangePublisher) -> ClusterKeys:
+def _add_next_cluster_key(config: Config, keys: ClusterKeys, sharing: ChangePublisher) -> ClusterKeys:
     """Add the next key to the cluster key file, and wait until the API processes have loaded it."""
     if keys.next is not None:
         raise Refused("KeyExists", f"{_key_file(config)} has the next key already")
@@ -288,7 +290,7 @@ def _add_next_key(config: Config, keys: ClusterKeys, sharing: ChangePublisher) -
     return keys
 
 
-def _with_metadata[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
+def _run_with_metadata_client[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
     """Run `act` with connections to the metadata. Raises the errors of `act`, and Refused (BadKeys)."""
     return run_with_cluster(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
 

@@ -11,7 +11,7 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json
 from api.cli.users.iam import IamClient
-from api.cli.users.keys import BucketPermissionsCommand, permission_options, permissions_body
+from api.cli.users.keys import BucketPermissionsCommand, permission_options, permission_request_fields
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.access.permissions import (
@@ -42,7 +42,9 @@ def group() -> None:
 def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the groups with their permissions and users."""
     with IamClient(*cluster) as iam:
-        found = [_fetch_group_summary(iam, name) for name in iam.list_values("ListGroups", "Groups", "GroupName")]
+        found = [
+            _fetch_group_summary(iam, name) for name in iam.list_result_values("ListGroups", "Groups", "GroupName")
+        ]
     if as_json:
         print_json({"groups": found})
         return
@@ -132,7 +134,7 @@ def _build_group_policy(cluster: SelectedCluster, buckets: tuple[str, ...], perm
 
     Raises Refused (NoSuchBucket) if a bucket does not exist.
     """
-    if not (body := permissions_body(buckets, permissions)):
+    if not (body := permission_request_fields(buckets, permissions)):
         return ""
     granted = merge_grants(*msgspec.convert(body.get("grants", [body]), list[Grant]))
     with cluster.client() as client:
@@ -155,9 +157,9 @@ def _update_group(
 
 
 def _delete_group(iam: IamClient, name: str) -> None:
-    for user in iam.list_values("GetGroup", "Users", "UserName", GroupName=name):
+    for user in iam.list_result_values("GetGroup", "Users", "UserName", GroupName=name):
         iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
-    for arn in iam.list_values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyArn", GroupName=name):
+    for arn in iam.list_result_values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyArn", GroupName=name):
         iam.call("DetachGroupPolicy", GroupName=name, PolicyArn=arn)
     for inline in _inline_policy_names(iam, name):
         iam.call("DeleteGroupPolicy", GroupName=name, PolicyName=inline)
@@ -165,7 +167,7 @@ def _delete_group(iam: IamClient, name: str) -> None:
 
 
 def _inline_policy_names(iam: IamClient, name: str) -> list[str]:
-    return [each.text for each in iam.list_members("ListGroupPolicies", "PolicyNames", GroupName=name)]
+    return [each.text for each in iam.iter_result_items("ListGroupPolicies", "PolicyNames", GroupName=name)]
 
 
 def _fetch_group_summary(iam: IamClient, name: str) -> dict[str, Any]:
@@ -173,9 +175,9 @@ def _fetch_group_summary(iam: IamClient, name: str) -> dict[str, Any]:
     for inline in _inline_policy_names(iam, name):
         document = iam.call("GetGroupPolicy", GroupName=name, PolicyName=inline).value("PolicyDocument")
         permissions.append(str(parse_permissions_policy(unquote(document or "")) or f"policy {inline}"))
-    attached = iam.list_values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyName", GroupName=name)
+    attached = iam.list_result_values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyName", GroupName=name)
     permissions += (f"policy {policy}" for policy in attached)
-    users = sorted(iam.list_values("GetGroup", "Users", "UserName", GroupName=name))
+    users = sorted(iam.list_result_values("GetGroup", "Users", "UserName", GroupName=name))
     return {"name": name, "rights": permissions, "users": users}
 
 

@@ -37,7 +37,7 @@ class IamClient:
         except Refused as error:
             raise Refused(error.code, server_reason_of(error), detail=error.detail) from error
 
-    def list_members(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
+    def iter_result_items(self, action: str, field: str, **parameters: str) -> Iterator[xml.Node]:
         """Call a paginated IAM action, and yield the members of the list `field` from all pages."""
         while True:
             page = self.call(action, **parameters)
@@ -46,9 +46,9 @@ class IamClient:
                 return
             parameters["Marker"] = page.value("Marker") or ""
 
-    def list_values(self, action: str, field: str, name: str, **parameters: str) -> list[str]:
+    def list_result_values(self, action: str, field: str, name: str, **parameters: str) -> list[str]:
         """Call a paginated IAM action, and return the child `name` of each member of the list `field`."""
-        return [each.value(name) or "" for each in self.list_members(action, field, **parameters)]
+        return [each.value(name) or "" for each in self.iter_result_items(action, field, **parameters)]
 
     def ensure_user_in_account(self, user: str) -> None:
         """Make sure that a user is in the caller's account, so that policies and groups can be assigned to the user.

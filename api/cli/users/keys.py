@@ -73,7 +73,8 @@ class BucketPermissionsCommand(click.Command):
 
 
 def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
-    """Add the options --bucket and --permissions to a command. The command passes them to `permissions_body`."""
+    """Add the options --bucket and --permissions to a command. The command passes them to
+    `permission_request_fields`."""
     for option in (
         click.option(
             "--permissions",
@@ -100,7 +101,7 @@ def permission_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 def new_key_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Add the options for a new access key, including its permissions, to a command. The command passes them to
-    `key_body`."""
+    `new_key_request_fields`."""
     for option in (
         click.option("--description", type=TEXT, help="What the key is for."),
         click.option(
@@ -145,7 +146,7 @@ def show(name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
         print_json({"keys": [{"user": user, **msgspec.structs.asdict(each)} for user, each in keys]})
         return
     for user, each in keys:
-        click.echo(escape_for_terminal("  ".join((user, *key_columns(each)))))
+        click.echo(escape_for_terminal("  ".join((user, *access_key_listing_columns(each)))))
 
 
 @key.command(cls=BucketPermissionsCommand)
@@ -157,7 +158,7 @@ def add(name: str, cluster: SelectedCluster, as_json: bool, **options: Any) -> N
 
     With --bucket and --permissions, the key is limited to that subset of the user's permissions.
     """
-    body = key_body(**options)
+    body = new_key_request_fields(**options)
     made = post_json(cluster.operator(), f"/users/{quote(name, safe='')}/keys", body)
     print_new_credentials(made, body, options["secret_key_file"], as_json=as_json)
 
@@ -228,7 +229,7 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     sharing.report_late_hosts()
 
 
-def permissions_body(buckets: tuple[str, ...], permissions: tuple[list[str], ...]) -> dict[str, Any]:
+def permission_request_fields(buckets: tuple[str, ...], permissions: tuple[list[str], ...]) -> dict[str, Any]:
     """Return the request fields for --bucket and --permissions, or an empty dict if neither is given.
 
     Raises click.UsageError if the options cannot be paired.
@@ -249,7 +250,7 @@ def permissions_body(buckets: tuple[str, ...], permissions: tuple[list[str], ...
     return {"grants": grants} if grants else {}
 
 
-def key_body(
+def new_key_request_fields(
     access_key: str | None,
     secret_key_file: str | None,
     expires: int | None,
@@ -261,7 +262,7 @@ def key_body(
 
     Raises Refused (BadSecret) for an invalid secret key, and click.UsageError for conflicting options.
     """
-    granted = permissions_body(buckets, permissions)
+    granted = permission_request_fields(buckets, permissions)
     made = random_credentials()
     body: dict[str, Any] = {
         "access_key": made.access_key if access_key is None else access_key,
@@ -296,7 +297,7 @@ def print_new_credentials(
             click.echo(f"{label:<13} {escape_for_terminal(value)}")
 
 
-def key_columns(access_key: KeyDetails) -> Iterator[str]:
+def access_key_listing_columns(access_key: KeyDetails) -> Iterator[str]:
     """Yield the columns that describe an access key in a listing."""
     yield access_key.access_key
     if not access_key.active:

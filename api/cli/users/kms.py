@@ -227,7 +227,7 @@ def _wait_for_rewrap(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
                 progress.add(left - entry.outdated)
                 stalled_at, ask_at = time.monotonic() + _STALL_HINT_S, time.monotonic() + _USABILITY_CHECK_S
             elif time.monotonic() > ask_at:
-                _require_usable(client, entry.name)
+                _require_kms_key_usable(client, entry.name)
                 ask_at = time.monotonic() + _USABILITY_CHECK_S
             elif stalled_at is not None and time.monotonic() > stalled_at:
                 print_message(
@@ -237,7 +237,7 @@ def _wait_for_rewrap(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
     return entry
 
 
-def _require_usable(client: Client, name: str) -> None:
+def _require_kms_key_usable(client: Client, name: str) -> None:
     # Fetch the list of all KMS keys, because only that request checks the connection to Vault.
     for entry in decode(client.call("GET", "/kms"), NamedKeyList).keys:
         if entry.name == name and entry.problem:

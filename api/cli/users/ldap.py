@@ -7,7 +7,7 @@ from api.cli.options import TEXT, dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.cli.users.iam import IamClient
 from api.client.progress import escape_for_terminal
-from api.core.access.external import stand_in_name
+from api.core.access.external import iam_name_for_external
 from api.protocols.iam.ldap.directory import Directory, DirectoryEntry
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.outside_proxy import set_proxy
@@ -58,10 +58,14 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
 def _policies_attached_in_iam(person: DirectoryEntry, directory: str | None) -> set[str]:
     found = set[str]()
     with IamClient(directory, None) as iam:
-        groups = {*map(stand_in_name, person.groups)}.intersection(iam.list_values("ListGroups", "Groups", "GroupName"))
-        for kind, name in (("User", stand_in_name(person.dn)), *(("Group", one) for one in groups)):
+        groups = {*map(iam_name_for_external, person.groups)}.intersection(
+            iam.list_result_values("ListGroups", "Groups", "GroupName")
+        )
+        for kind, name in (("User", iam_name_for_external(person.dn)), *(("Group", one) for one in groups)):
             which = {f"{kind}Name": name}
             with suppress_refused("NoSuchEntity"):
-                found.update(iam.list_values(f"ListAttached{kind}Policies", "AttachedPolicies", "PolicyName", **which))
-                found.update(one.text for one in iam.list_members(f"List{kind}Policies", "PolicyNames", **which))
+                found.update(
+                    iam.list_result_values(f"ListAttached{kind}Policies", "AttachedPolicies", "PolicyName", **which)
+                )
+                found.update(one.text for one in iam.iter_result_items(f"List{kind}Policies", "PolicyNames", **which))
     return found

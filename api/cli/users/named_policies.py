@@ -142,7 +142,7 @@ def remove_policy(iam: IamClient, name: str) -> None:
 def _list_policies(iam: IamClient) -> list[xml.Node]:
     """Return the account's own policies, followed by the built-in policies."""
     return sorted(
-        iam.list_members("ListPolicies", "Policies"),
+        iam.iter_result_items("ListPolicies", "Policies"),
         key=lambda each: _policy_arn(each).startswith(_BUILT_IN_ARN_PREFIX),
     )
 
@@ -172,7 +172,7 @@ def _attached_identities(iam: IamClient, policy: xml.Node) -> list[str]:
     return [
         f"{kind.lower()} {name}"
         for kind in ("User", "Group", "Role")
-        for name in iam.list_values(
+        for name in iam.list_result_values(
             "ListEntitiesForPolicy", f"Policy{kind}s", f"{kind}Name", PolicyArn=_policy_arn(policy)
         )
     ]
@@ -180,7 +180,7 @@ def _attached_identities(iam: IamClient, policy: xml.Node) -> list[str]:
 
 def _drop_old_versions(iam: IamClient, arn: str, *, keep: int) -> None:
     """Delete the non-default versions of a policy, except the newest `keep`."""
-    versions = iam.list_members("ListPolicyVersions", "Versions", PolicyArn=arn)
+    versions = iam.iter_result_items("ListPolicyVersions", "Versions", PolicyArn=arn)
     old = [each.value("VersionId") or "" for each in versions if each.value("IsDefaultVersion") != "true"]
     for version in sorted(old, key=lambda version: -int(version.removeprefix("v")))[keep:]:
         iam.call("DeletePolicyVersion", PolicyArn=arn, VersionId=version)

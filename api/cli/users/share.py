@@ -15,7 +15,7 @@ from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_name
 from api.cli.users import public_folders, stored_links
 from api.client import names, objects
-from api.client.endpoint import Access, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
@@ -129,7 +129,9 @@ def share(
     return None
 
 
-def _print_presigned_link(access: Access, method: str, target: names.Name, lasts_s: int, *, as_json: bool) -> None:
+def _print_presigned_link(
+    access: ConnectionSettings, method: str, target: names.Name, lasts_s: int, *, as_json: bool
+) -> None:
     link = presigned_link(access, method, target, lasts_s, now := time.time())
     if as_json:
         until = datetime.fromtimestamp(now + lasts_s, UTC).isoformat(timespec="seconds")
@@ -138,7 +140,9 @@ def _print_presigned_link(access: Access, method: str, target: names.Name, lasts
         click.echo(link)
 
 
-def _warn_if_link_is_local(access: Access, shown_endpoint: str, *, is_chosen: bool, is_signed: bool) -> None:
+def _warn_if_link_is_local(
+    access: ConnectionSettings, shown_endpoint: str, *, is_chosen: bool, is_signed: bool
+) -> None:
     shown = urlsplit(shown_endpoint)
     is_own_port = not is_chosen and access.directory is not None and shown_endpoint == access.endpoint
     if is_own_port and _is_loopback(shown.hostname or "") and any(map(os.path.exists, _CONTAINER_MARKER_PATHS)):
@@ -154,7 +158,7 @@ def _warn_if_link_is_local(access: Access, shown_endpoint: str, *, is_chosen: bo
         )
 
 
-def _find_access_and_link_endpoint(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
+def _find_access_and_link_endpoint(directory: str | None, endpoint: str | None) -> tuple[ConnectionSettings, str]:
     """Return the endpoint and credentials with which this command connects, and the endpoint to put into the link."""
     if endpoint is None:
         access = find_access(directory, None)

@@ -12,26 +12,26 @@ from api.cli.output import print_json, print_message
 from api.cli.quotas import (
     describe_quota,
     describe_rate_limits,
-    quota_body,
     quota_options,
+    quota_request_fields,
     rate_limit_options,
-    rate_limits_body,
+    rate_limit_request_fields,
 )
 from api.cli.users.keys import (
     BucketPermissionsCommand,
+    access_key_listing_columns,
     key,
-    key_body,
-    key_columns,
     list_all_users,
     new_key_options,
+    new_key_request_fields,
     permission_options,
-    permissions_body,
+    permission_request_fields,
     post_json,
     print_new_credentials,
 )
 from api.client.http import decode
 from api.client.progress import escape_for_terminal
-from api.core.access.external import is_stand_in
+from api.core.access.external import is_external_iam_name
 from api.protocols.rest.schema import QuotaList, RateLimits
 
 
@@ -87,7 +87,7 @@ def add(
     """
     if no_permissions and (options["buckets"] or options["permissions"]):
         raise click.UsageError("--no-permissions cannot be combined with --bucket and --permissions")
-    body = key_body(**options) | ({"own_account": False} if no_permissions else {})
+    body = new_key_request_fields(**options) | ({"own_account": False} if no_permissions else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
     made = post_json(cluster.operator(), "/users", body)
@@ -117,8 +117,8 @@ def change(
     warning lists them. A quota covers all buckets of a user who has a separate account. Rate limits cover all requests
     of the user.
     """
-    body, limits = permissions_body(buckets, permissions), quota_body(quota, quota_objects)
-    rates = rate_limits_body(limit_requests, limit_bytes)
+    body, limits = permission_request_fields(buckets, permissions), quota_request_fields(quota, quota_objects)
+    rates = rate_limit_request_fields(limit_requests, limit_bytes)
     if bool(body) == bool(limits or rates):
         raise click.UsageError("give either --bucket and --permissions, or --quota, --quota-objects or a rate limit")
     path = f"/users/{quote(name, safe='')}"
@@ -155,7 +155,11 @@ def ls(cluster: SelectedCluster, as_json: bool) -> None:
         shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
         permissions = "; ".join(each.rights or ()) or "no permissions"
         permissions = (
-            f"external identity: {permissions}" if is_stand_in(each.name) else permissions if each.keys else "no key"
+            f"external identity: {permissions}"
+            if is_external_iam_name(each.name)
+            else permissions
+            if each.keys
+            else "no key"
         )
         click.echo(escape_for_terminal(f"{each.name}{shown_name}  {permissions}  {each.arn}".rstrip()))
         if each.quota is not None:
@@ -163,7 +167,7 @@ def ls(cluster: SelectedCluster, as_json: bool) -> None:
         if each.limits:
             click.echo(f"  {describe_rate_limits(each.limits)}")
         for access_key in each.keys:
-            click.echo(escape_for_terminal(f"  {'  '.join(key_columns(access_key))}"))
+            click.echo(escape_for_terminal(f"  {'  '.join(access_key_listing_columns(access_key))}"))
 
 
 @user.command("remove")

@@ -184,7 +184,7 @@ class Authorizer:
         The rules are as recent as the call's last read, and later reads do not repeat the decision.
         """
         check = await self._resolve_alias(Check(action, bucket, prefix, context, is_folder=True), call)
-        caller, known = await self._consistent_rules(check.bucket, call)
+        caller, known = await self._read_caller_and_bucket_rules(check.bucket, call)
         if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
             return False
         return (await self._evaluate_rules(caller, check, call, known)).allowed
@@ -193,7 +193,7 @@ class Authorizer:
         """Return whether each check on a listed version of one bucket is allowed, using the tags and ACLs from the
         call's last read."""
         name = await self._aliases.bucket_of(bucket, call)
-        caller, known = await self._consistent_rules(name, call)
+        caller, known = await self._read_caller_and_bucket_rules(name, call)
         aside, verdicts = replace(call, authorization=AuthorizationState()), []
         for check, version in listed:
             aside.authorization.record_version(ObjectName(bucket, check.key, check.version), version)
@@ -244,7 +244,7 @@ class Authorizer:
                 await trio.lowlevel.checkpoint()
         return verdicts
 
-    async def _consistent_rules(self, bucket: str, call: Call) -> tuple[Caller, _CachedBucket]:
+    async def _read_caller_and_bucket_rules(self, bucket: str, call: Call) -> tuple[Caller, _CachedBucket]:
         """Return the caller and the rules of a bucket, as they were in force at the same moment. The call must already
         be authorized for the bucket."""
         while True:
@@ -316,7 +316,7 @@ class Authorizer:
             )
 
     @property
-    def has_rules(self) -> bool:
+    def enforces_access_rules(self) -> bool:
         """Whether the cluster enforces access rules, which it does from feature level 2 on."""
         return self._meta.access_revision != 0
 
@@ -536,12 +536,12 @@ class Authorizer:
             return decide(caller, check.action, check.arn, tagged, known.rules, stored)
 
         if needs_tags:
-            today = decide_with_tags(await self._last_tags(check, version, call))
+            today = decide_with_tags(await self._latest_version_tags(check, version, call))
             if not today.allowed and today.by == "statement":
                 return today
         return decide_with_tags(version.tags)
 
-    async def _last_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
+    async def _latest_version_tags(self, check: Check, version: Version, call: Call) -> Mapping[str, str]:
         """Return the latest tags of a version in a snapshot alias: its current tags, or its tags when it was renamed,
         replaced or deleted."""
         which = VersionSelector(None if version.null else version.revision)

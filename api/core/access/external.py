@@ -80,7 +80,7 @@ def decode_user(stored: str) -> ExternalUser:
     return msgspec.json.decode(text, type=LdapUser) if kind == "ldap" else msgspec.json.decode(text, type=WebUser)
 
 
-def stand_in_name(identity: ExternalUser | str) -> str:
+def iam_name_for_external(identity: ExternalUser | str) -> str:
     """Return the name of the IAM user or group that represents an external user or a DN. All spellings of a DN get the
     same name.
 
@@ -96,19 +96,19 @@ def stand_in_name(identity: ExternalUser | str) -> str:
     return f"{kind}-{re.sub('[^a-z0-9]', '', label.lower())[:16]}-{digest}"
 
 
-def is_stand_in(name: str) -> bool:
-    """Return whether a name has the form that `stand_in_name` generates for external users and groups."""
+def is_external_iam_name(name: str) -> bool:
+    """Return whether a name has the form that `iam_name_for_external` generates for external users and groups."""
     return bool(re.fullmatch("(ldap|oidc)-[a-z0-9]{0,16}-[0-9a-f]{20}", name.lower()))
 
 
-def is_stand_in_for(name: str, stored: str) -> bool:
+def is_iam_name_of_external_user(name: str, stored: str) -> bool:
     """Return whether the IAM user `name` represents the LDAP or OpenID Connect user that `stored` encodes."""
     with suppress(ValueError, RecursionError):
-        return stand_in_name(decode_user(stored)) == name
+        return iam_name_for_external(decode_user(stored)) == name
     return False
 
 
-def stand_in_path(identity: ExternalUser | str) -> str:
+def iam_path_for_external(identity: ExternalUser | str) -> str:
     """Return the IAM path of the user or group that represents an external identity. The path shows the DN or the name
     to people."""
     start, shown = (
@@ -119,6 +119,6 @@ def stand_in_path(identity: ExternalUser | str) -> str:
     return (start + quote(shown, safe="=,@+()"))[: PATH_CHARACTERS_MAX - 1] + "/"
 
 
-def name_from_stand_in_path(path: str) -> str:
-    """Extract the DN or the user name from a path that `stand_in_path` generated."""
+def external_name_from_iam_path(path: str) -> str:
+    """Extract the DN or the user name from a path that `iam_path_for_external` generated."""
     return unquote(path[1:-1].partition("/")[2])

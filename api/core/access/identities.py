@@ -81,7 +81,7 @@ def stored_policy_document(stored: str) -> str:
 # ---- identities
 
 
-def incarnation_of(entity: User | Role) -> str:
+def unique_entity_id(entity: User | Role) -> str:
     """Return an id that distinguishes a user or role from others that had or will have the same name.
 
     It includes the creation time, because the operator can give the id of a removed user to a new user.
@@ -119,7 +119,7 @@ def principal_with_policies(found: IdentityFound) -> Principal:
         boundary=None if found.boundary is None else compile_stored_policy(found.boundary.document, "identity"),
         key_policy=compile_stored_policy(key.policy, "identity") if key.policy else None,
         facts=facts,
-        incarnation=incarnation_of(user),
+        incarnation=unique_entity_id(user),
     )
     return access_key_principal(key, user, caller)
 
@@ -165,7 +165,7 @@ def role_session_principal(found: RoleIdentityFound, session: Session) -> Princi
         boundary=None if found.boundary is None else compile_stored_policy(found.boundary.document, "identity"),
         session_policies=tuple(compile_stored_policy(document, "identity") for document in session.policies),
         facts=facts,
-        incarnation=incarnation_of(role),
+        incarnation=unique_entity_id(role),
     )
     shown, sender = f"{role.name}/{session.name}", f"{session.provider} {dict(session.claims).get('sub', role.role_id)}"
     return Principal(role.account, "user", shown, identity=caller, session=session, sender=sender)

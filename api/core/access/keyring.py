@@ -124,7 +124,7 @@ class Keyring:
         """
         found: CachedKey | None
         current = self._current_key(access_key)
-        for found in self._secret_variants(current):
+        for found in self._entries_for_valid_secrets(current):
             if matches(found.secret):
                 break
         else:
@@ -235,7 +235,7 @@ class Keyring:
         """Look up an access key whose secret has the fingerprint `mark`. Raises Refused (InvalidCredentials) if the key
         is gone or its secret has changed."""
         if access_key == self.root_key or not fresh:
-            for known in self._secret_variants(self._current_key(access_key)):
+            for known in self._entries_for_valid_secrets(self._current_key(access_key)):
                 if self._sealer.matches_keyed_hash(known.secret, mark):
                     return known
         found = None if access_key == self.root_key else await self._fetch_and_cache(access_key, deadline, trace_id)
@@ -281,7 +281,7 @@ class Keyring:
         knows."""
         return self._meta.access_changes.are_unchanged_since(known.principal.subjects, known.revision)
 
-    def _secret_variants(self, known: CachedKey | None) -> tuple[CachedKey, ...]:
+    def _entries_for_valid_secrets(self, known: CachedKey | None) -> tuple[CachedKey, ...]:
         """Return one entry for each valid secret of an access key. Only the root key can have several secrets."""
         return () if known is None else self._roots if known is self._roots[0] else (known,)
 

@@ -8,7 +8,7 @@ from typing import Literal
 import msgspec
 from blake3 import blake3
 
-from api.core.access.external import ExternalUser, stand_in_name
+from api.core.access.external import ExternalUser, iam_name_for_external
 from api.core.access.policies.condition_keys import tag_keys
 from api.core.access.policies.decision import Caller
 from api.core.access.sessions import Session
@@ -68,7 +68,7 @@ class Principal:
     @property
     def user_name(self) -> str:
         """The name of the IAM user that owns the principal's access keys. Empty for root and for a role."""
-        return stand_in_name(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
+        return iam_name_for_external(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
 
     def add_to_log_fields(self, log_fields: RequestLogFields) -> None:
         """Record the caller's name, account and access key in the request's log fields."""

@@ -28,7 +28,7 @@ from math import inf
 import trio
 
 from cluster.errors import Refused, Unavailable
-from cluster.fairness import QUEUE_WAIT_S_MAX, FairQueue, current_caller, is_within_share
+from cluster.fairness import QUEUE_WAIT_S_MAX, FairQueue, current_caller, is_within_fair_share
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.memory import memory_budget
 from cluster.rpc.shared_memory import SharedMemory
@@ -81,7 +81,7 @@ class Buffer:
         """Whether other tasks are waiting for a buffer of this kind."""
         return self._kind.waiting.length > 0
 
-    async def prepare(self) -> None:
+    async def allocate_huge_pages(self) -> None:
         """Back a fresh whole-chunk buffer with huge pages before its first use. This takes a few milliseconds, so it
         runs in a thread."""
         is_fresh = self._memory is None
@@ -146,7 +146,7 @@ class _BufferKind:
         self.held: dict[str, int] = {}  # bytes by caller
         self.waiting = waiting
 
-    def take_spare(self) -> mmap.mmap:
+    def pop_unused_mapping(self) -> mmap.mmap:
         self.unused = min(self.unused, len(self.spare) - 1)
         return self.spare.pop()
 
@@ -229,7 +229,7 @@ class BufferPool:
         )
         loan = self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
         try:
-            self._unmap_spare(self.bytes_max - self.lent_bytes - (size - lent))
+            self._unmap_unused_buffers(self.bytes_max - self.lent_bytes - (size - lent))
             yield
         finally:
             loan.release()
@@ -339,8 +339,8 @@ class BufferPool:
             free_of_kind = min(free_of_kind, self._partial_bytes_max - partial_bytes)
         return (
             kind.size <= min(free, free_of_kind)
-            and is_within_share(caller, self._held.get(caller, 0), free)
-            and is_within_share(caller, kind.held.get(caller, 0), free_of_kind)
+            and is_within_fair_share(caller, self._held.get(caller, 0), free)
+            and is_within_fair_share(caller, kind.held.get(caller, 0), free_of_kind)
         )
 
     def _lend(self, kind: _BufferKind, caller: str) -> Buffer:
@@ -348,15 +348,15 @@ class BufferPool:
             held[caller] = held.get(caller, 0) + kind.size
         kind.lent += kind.size
         self.lent_bytes += kind.size
-        memory = kind.take_spare() if kind.spare else None
+        memory = kind.pop_unused_mapping() if kind.spare else None
         if memory is None:
-            self._unmap_spare(self.bytes_max - self.lent_bytes)
+            self._unmap_unused_buffers(self.bytes_max - self.lent_bytes)
         return Buffer(self, kind, caller, memory)
 
-    def _unmap_spare(self, kept_bytes: int) -> None:
+    def _unmap_unused_buffers(self, kept_bytes: int) -> None:
         for kind in self._kinds:
             while kind.spare and self._spare_bytes() > kept_bytes:
-                kind.take_spare()
+                kind.pop_unused_mapping()
 
     def _spare_bytes(self) -> int:
         return sum(len(kind.spare) * kind.size for kind in self._kinds)

@@ -19,7 +19,7 @@ _STATUS_CACHE_S = 1.0
 _log = get_logger("steward")
 
 
-def may_delete_replicas(members: Sequence[MemberStatus]) -> bool:
+def is_replica_deletion_safe(members: Sequence[MemberStatus]) -> bool:
     """Return whether replicas may be deleted, because no drive can hold a newer state of the metadata.
 
     A state is only lost if a majority of the members was rolled back. So a majority must have confirmed that it was not
@@ -49,7 +49,7 @@ class DeletionGuard:
         if self.members is not None:
             async with self._status_lock:
                 if (began := trio.current_time()) >= self._valid_until:
-                    was_allowed, self._is_allowed = self._is_allowed, may_delete_replicas(await self.members())
+                    was_allowed, self._is_allowed = self._is_allowed, is_replica_deletion_safe(await self.members())
                     if was_allowed and not self._is_allowed:
                         _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
                     now = trio.current_time()

@@ -91,7 +91,7 @@ class HardwareLayout:
         self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
 
     @classmethod
-    def of(cls, space: SpaceInfo, nodes: Nodes) -> Self:
+    def from_registered_disks(cls, space: SpaceInfo, nodes: Nodes) -> Self:
         """Build the layout from the registered disks and the daemons' last statuses."""
         statuses = {node.disk_id: node.status for node in nodes.status()}
         sites, has_hosts = (

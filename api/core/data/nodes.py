@@ -168,7 +168,9 @@ class Nodes:
         self._answered = defaultdict[str, trio.Event](trio.Event)
 
     @classmethod
-    def of(cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashListCache | None = None) -> Self:
+    def from_config(
+        cls, config: Config, me: NodeIdentity, meta: Metadata, hash_lists: HashListCache | None = None
+    ) -> Self:
         """Create the clients for the daemons in a configuration.
 
         The clients share one cache of block hashes, so that the cache does not grow with the number of disks.
@@ -215,7 +217,7 @@ class Nodes:
         """
         return [node for node in self.up() if not self._is_silent(node)]
 
-    def is_settled(self) -> bool:
+    def has_no_starting_daemons(self) -> bool:
         """Return whether every daemon is either connected or has timed out, so that no daemon may still be starting."""
         is_known = all(node.connected or self._is_silent(node) for node in self._nodes.values())
         return is_known and self._discovered.is_set()
@@ -333,7 +335,7 @@ class Nodes:
         if detector.is_slow(now) and not was_slow:
             _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
 
-    def cached_at(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
+    def disk_caching_chunk(self, chunk_id: bytes, chunk_bytes: int, holders: Collection[bytes]) -> bytes | None:
         """Return the disk whose page cache is expected to hold a chunk (`cluster.placement.choose_caching_disk`),
         preferring disks on this host."""
         local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]

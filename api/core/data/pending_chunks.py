@@ -116,7 +116,7 @@ class PendingChunks:
             upload.start()
         return upload
 
-    def drop_stragglers(self, kept: int) -> None:
+    def cancel_leftover_transfers(self, kept: int) -> None:
         """Cancel the remaining transfers of this upload's durable chunks, except for the newest `kept` such chunks."""
         stragglers = [chunk for chunk in self._chunks.values() if chunk.is_straggling]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
@@ -142,7 +142,7 @@ class PendingChunks:
         for chunk in self._chunks.values():
             chunk.abandon(is_refused=is_refused)
 
-    async def renew_forever(self) -> None:
+    async def keep_protected_from_gc(self) -> None:
         """Renew the chunks periodically, so that they are not garbage collected before the commit.
 
         A failure is only logged, because the commit detects a chunk that was renewed too late.

@@ -27,7 +27,7 @@ INTERVAL_S = 1.0
 replicas."""
 
 
-class ReadNotifier:
+class VerifyAfterReadNotifier:
     """Collects the chunks that one API process has read, up to `IDS_MAX`, and periodically reports them to the
     daemons."""
 

@@ -30,12 +30,12 @@ from api.core.data.frames import FrameReader
 from api.core.data.locations import ChunkLocator, Location
 from api.core.data.nodes import Nodes
 from api.core.data.pipe import pipe_from_bytes
-from api.core.data.read_notices import ReadNotifier
+from api.core.data.read_notices import VerifyAfterReadNotifier
 from api.core.data.readability import ReadabilityChecker
 from api.core.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, classify_fault, read_hashes
 from api.core.data.segments import Segment, SegmentPage, SegmentPages
 from api.core.data.stripe_reader import StripeReader
-from api.core.data.stripe_sources import StripeSources
+from api.core.data.stripe_sources import StripeFragmentReader
 from api.core.data.stripes_ahead import PauseDetectingSink, StripePrefetcher
 from api.core.encryption.cipher import ObjectKey
 from api.core.encryption.decryption import inline_content
@@ -67,7 +67,7 @@ class Reader:
     """Reads object data for one API process. `run` must be running, and `read_notifier.run` should be running too."""
 
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
-        self.read_notifier = ReadNotifier(nodes, config.timings)
+        self.read_notifier = VerifyAfterReadNotifier(nodes, config.timings)
         self.readability = ReadabilityChecker(nodes, meta, config.limits.inline_bytes)
         self._nodes = nodes
         self._meta = meta
@@ -137,7 +137,7 @@ class Reader:
         context = self._create_context(space, trace_id)
         location = await locations.locate_in_any_scheme(chunk)
         if isinstance(location, ListedStripe):
-            hashes = await StripeSources(
+            hashes = await StripeFragmentReader(
                 location, context, partial(locations.refresh_stripe, context)
             ).read_block_hashes()
             return _chunk_as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
@@ -157,7 +157,7 @@ class Reader:
             return None
         if isinstance(page.segments[0].scheme, ErasureCoded):
             return await self._read_fragments_directly(pages, page, found, trace_id, download_from)
-        if (node := self._best_holder(page, page.segments[0])) is None:
+        if (node := self._best_replica_daemon(page, page.segments[0])) is None:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
@@ -204,14 +204,14 @@ class Reader:
 
         This host must have all data fragments of the first stripe, because otherwise a `Download` is better at
         prefetching the others. Encrypted objects are excluded, because their fragments must be checked against their
-        chunk ids (`StripeSources.check_fragment_id`).
+        chunk ids (`StripeFragmentReader.check_fragment_id`).
         """
         locations = ChunkLocator(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
         stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
         if (
             pages.is_encrypted
             or not stripes
-            or not all(map(self._local_files, stripes[0].holders[: stripes[0].scheme.k]))
+            or not all(map(self._directly_readable_files, stripes[0].holders[: stripes[0].scheme.k]))
         ):
             return None
         if len(stripes) < len(page.segments):
@@ -229,7 +229,7 @@ class Reader:
         finally:
             loan.release()
 
-    def _local_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
+    def _directly_readable_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
         """Return direct access to the files of the first of these disks that this process can read without its daemon,
         or None."""
         return next(filter(None, (node.cached_files for node in self._nodes.read_candidates(holders))), None)
@@ -255,14 +255,14 @@ class Reader:
             while offset < end:
                 index, at = divmod(offset, shape.slice_bytes)
                 fragment, length = stripe.fragments[index], min(end - offset, shape.payload_bytes(index) - at)
-                if (files := self._local_files(fragment.holders)) is None or not (
+                if (files := self._directly_readable_files(fragment.holders)) is None or not (
                     piece := files.read(space, fragment.fragment_id, at, length, buffer.view, is_encrypted=False)
                 ):
                     return
                 offset += len(piece)
                 yield piece
 
-    def _best_holder(self, page: SegmentPage, segment: Segment) -> ChunkClient | None:
+    def _best_replica_daemon(self, page: SegmentPage, segment: Segment) -> ChunkClient | None:
         """Return the best daemon from which to read a segment's replica.
 
         Returns None if the segment has no known replica, is erasure-coded, or is compressed.
@@ -270,7 +270,9 @@ class Reader:
         if segment.frames is not None or isinstance(segment.scheme, ErasureCoded):
             return None
         holders = page.holders.get(segment.chunk_id, ())
-        preferred = self._nodes.cached_at(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
+        preferred = (
+            self._nodes.disk_caching_chunk(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
+        )
         order = self._nodes.read_candidates(holders, preferred)
         return order[0] if order else None
 
@@ -287,7 +289,7 @@ class Reader:
             pages.is_encrypted,
         )
         for segment in page.segments:
-            node = self._best_holder(page, segment)
+            node = self._best_replica_daemon(page, segment)
             files = None if node is None else node.cached_files
             if files is None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
@@ -349,7 +351,7 @@ class Reader:
         """
         turns, should_verify = cycle(buffers), self.read_notifier.should_verify(pages.version)
         again = partial(locations.refresh_stripe, context)
-        sources_of = partial(StripeSources, context=context, look_up=again, distrust_row=pages.is_encrypted)
+        sources_of = partial(StripeFragmentReader, context=context, look_up=again, distrust_row=pages.is_encrypted)
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
         ahead = StripePrefetcher(self._nursery, self._buffers, sources_of)

@@ -175,7 +175,7 @@ class BodyReceiver:
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
             self._shared.large_uploads.discard(self._pending)
-            self._spawn(self._pending.renew_forever)
+            self._spawn(self._pending.keep_protected_from_gc)
 
     def maybe_cut_chunk_early_nowait(self) -> bool:
         """Store the bytes received so far as a shorter chunk if they have held a buffer for too long, and return
@@ -215,7 +215,7 @@ class BodyReceiver:
         else:
             self._digester.update(inline)
             if self._key is not None:
-                inline = self._key.apply(0, inline)
+                inline = self._key.apply_keystream(0, inline)
         assert inline is not None or self._digested == self._size, (
             "the body was stored before all of its bytes were digested"
         )
@@ -282,7 +282,7 @@ class BodyReceiver:
         """Wait until the upload may have another chunk in flight, then acquire a small buffer for that chunk."""
         while self._storing >= max(1, self._limits.upload_chunks_in_flight_max):
             await self._progress.park()
-        self._pending.drop_stragglers(self._limits.upload_stragglers_max)
+        self._pending.cancel_leftover_transfers(self._limits.upload_stragglers_max)
         self._buffer = await self._shared.buffers.acquire_for_upload(SMALL_BYTES)
         self._held_since = trio.current_time()
         return self._buffer
@@ -300,7 +300,7 @@ class BodyReceiver:
             length = min(length, self._announced - self._digest_until)
         large = await self._shared.buffers.acquire_for_upload(self._pending.buffer_bytes(length))
         try:
-            await large.prepare()
+            await large.allocate_huge_pages()
         except BaseException:
             large.release()
             raise
@@ -436,14 +436,14 @@ class BodyReceiver:
             frames = compress(content, into) if shrinks else None
             if self._key is not None:
                 data = content if frames is None else into[: frames.chunk_bytes]
-                self._key.apply_into(digest_until - length, data, into[: len(data)])
+                self._key.apply_keystream_into(digest_until - length, data, into[: len(data)])
             return frames
 
         spare = self._shared.buffers.maybe_acquire_like(plain) if self._digested < digest_until else None
         into = spare or plain.retain()
         try:
             if into is not plain and into.size > SMALL_BYTES:
-                await into.prepare()
+                await into.allocate_huge_pages()
             if into is plain:
                 await self._digest(digest_until)
             views = plain.view[:length], into.view

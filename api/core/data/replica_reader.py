@@ -165,10 +165,10 @@ class ReplicaReader:
                     if error.code == "ObjectGone":
                         raise
                     doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
-            elif slow := [node for node in self._ordered_holders() if self._failed[node.disk_id][0] == "slow"]:
-                await self._forward_from_holder(slow[0], sink, without_timeout=True)
+            elif slow := [node for node in self._daemons_in_read_order() if self._failed[node.disk_id][0] == "slow"]:
+                await self._forward_from_replica(slow[0], sink, without_timeout=True)
             else:
-                if len(self._ordered_holders()) < len(self._holders):
+                if len(self._daemons_in_read_order()) < len(self._holders):
                     doubts.append(("unreachable", "a replica is on a disk that this process does not know"))
                 text = f"no replica of chunk {self._chunk_id.hex()} could be read at offset {self.offset}"
                 raise unreadable_chunk_error(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
@@ -179,21 +179,21 @@ class ReplicaReader:
         Returns whether the segment is complete.
         """
         while self.offset < self._end:
-            fresh = [node for node in self._ordered_holders() if node.disk_id not in self._failed]
+            fresh = [node for node in self._daemons_in_read_order() if node.disk_id not in self._failed]
             if not fresh:
                 return False
-            await self._forward_from_holder(
+            await self._forward_from_replica(
                 min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, without_timeout=False
             )
         return True
 
-    def _ordered_holders(self) -> list[ChunkClient]:
+    def _daemons_in_read_order(self) -> list[ChunkClient]:
         if len(self._holders) == 1:  # the usual case for a fragment
             return self._nodes.read_candidates(self._holders)
-        preferred = self._nodes.cached_at(self._chunk_id, self._chunk_bytes, self._holders)
+        preferred = self._nodes.disk_caching_chunk(self._chunk_id, self._chunk_bytes, self._holders)
         return self._nodes.read_candidates(self._holders, preferred)
 
-    async def _forward_from_holder(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
+    async def _forward_from_replica(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
         if piece := self._read_cached(node):
             self._advance_offset(piece)
             self._pending = piece

@@ -39,7 +39,7 @@ class ReplicaUpload(ChunkUpload):
         while len(disks) < self._scheme.disks and (free := [one for one in self._usable if one not in disks]):
             disks.append(next_replica_disk(self._zones, self._scheme, disks, free, self._failing))
         if not chosen:
-            self._cached_at = self._shared.nodes.cached_at(self.chunk_id, self._size, disks)
+            self._cached_at = self._shared.nodes.disk_caching_chunk(self.chunk_id, self._size, disks)
         return [DiskPut(0, disk_id) for disk_id in disks[len(chosen) :]]
 
     @override

@@ -20,7 +20,7 @@ from api.core.data.coding.fragments import stripe_buffer_bytes
 from api.core.data.coding.reed_solomon import compute_fragments
 from api.core.data.replica_reader import LINGER_S, ReadContext, ReplicaReader, Sink
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import DecodingWindow, StripeSources
+from api.core.data.stripe_sources import DecodingWindow, StripeFragmentReader
 from api.core.data.stripes_ahead import StripePrefetcher
 from chunkd.protocol.chunk_format import covering_block_range, first_corrupt_block
 from cluster.limits import BLOCK_BYTES
@@ -35,7 +35,7 @@ class StripeReader:
     def __init__(
         self,
         segment: Segment,
-        sources: StripeSources,
+        sources: StripeFragmentReader,
         next_buffer: Callable[[], Awaitable[memoryview]],
         context: ReadContext,
         *,

@@ -34,7 +34,7 @@ class DecodingWindow:
         self.sources: dict[int, memoryview] = {}
 
 
-class StripeSources:
+class StripeFragmentReader:
     """Reads the fragments of one stripe for one read, and tracks which fragments have failed.
 
     `suspects` maps the index of each failed fragment to whether it failed by timing out. `look_up` reads the stripe's

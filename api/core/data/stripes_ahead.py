@@ -21,7 +21,7 @@ import trio
 from api.core.data.buffers import PIECE_BYTES, Buffer, BufferPool
 from api.core.data.replica_reader import LINGER_S, Sink
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import StripeSources
+from api.core.data.stripe_sources import StripeFragmentReader
 from chunkd.protocol.chunk_format import covering_block_range
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES
@@ -39,7 +39,9 @@ class Prefetch:
     """The prefetch of one stripe: a background task that reads ranges of its fragments into a buffer. The owner must
     call `close`."""
 
-    def __init__(self, nursery: trio.Nursery, sources: StripeSources, ranges: FragmentRanges, buffer: Buffer) -> None:
+    def __init__(
+        self, nursery: trio.Nursery, sources: StripeFragmentReader, ranges: FragmentRanges, buffer: Buffer
+    ) -> None:
         self.sources = sources
         self.ranges = ranges
         self._buffer = buffer
@@ -68,7 +70,7 @@ class Prefetch:
     async def _run(self, buffer: Buffer) -> None:
         try:
             with self._scope:
-                await buffer.prepare()
+                await buffer.allocate_huge_pages()
                 await self._read_all(buffer.view)
         except Exception as error:  # noqa: BLE001 - passed to the reading task, which raises it
             self._error = error
@@ -95,7 +97,7 @@ class StripePrefetcher:
     """Manages the stripe prefetches of one read, by segment. The owner must call `close_all` when the read finishes."""
 
     def __init__(
-        self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], StripeSources]
+        self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], StripeFragmentReader]
     ) -> None:
         self._nursery = nursery
         self._pool = pool

@@ -17,7 +17,7 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
 from cluster.errors import UNDECODABLE, TrilithError
-from cluster.waits import Pressure
+from cluster.waits import ResourcePressure
 
 QUERIED_DAEMONS_MAX = 3
 """The number of chunk daemons that are queried for worker reports. Each daemon has the reports of all processes that
@@ -46,7 +46,7 @@ class ClusterWorkers:
     removed_disks: dict[str, str] = field(default_factory=dict)
     lost: LostObjects | None = None  # the lost objects that the active steward has found
     started_s: dict[str, float] = field(default_factory=dict)  # each process's start time, on its own clock
-    pressures: dict[str, Pressure] = field(default_factory=dict)
+    pressures: dict[str, ResourcePressure] = field(default_factory=dict)
     joining: frozenset[str] = frozenset()  # the addresses of hosts that are joining the cluster
     alerts: dict[str, bytes] = field(default_factory=dict)
     previous_alerts: tuple[bytes, ...] = ()  # the alerts of processes that have exited or stopped reporting

@@ -32,10 +32,10 @@ from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.idle import sleep_until_poll
 from cluster.limits import CHUNK_BYTES
-from cluster.machine import whole_cores
+from cluster.machine import available_cores_rounded_up
 from cluster.memory import memory_budget
 from cluster.process import CRASHED_VARIABLE
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 from metaraft.protocol.classes import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
@@ -148,7 +148,7 @@ class Writer:
         if os.environ.pop(CRASHED_VARIABLE, ""):
             self.record_crash()
         async with trio.open_nursery() as nursery:
-            cores = max(2, whole_cores())
+            cores = max(2, available_cores_rounded_up())
             self._shared = UploadResources(
                 self._nodes,
                 self._buffers,
@@ -180,7 +180,7 @@ class Writer:
         Call this after the last upload, while the chunk daemons are still connected.
         """
         wait_s = _FINISH_SHARE * self._config.timings.shutdown_s
-        with move_on_after_running(wait_s):
+        with move_on_after_unfrozen_time(wait_s):
             await self._repair_reports.wait_for_transfers()
         await self._late_acks.finish(wait_s)
         await self._repair_reports.finish(wait_s)

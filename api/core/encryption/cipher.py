@@ -71,11 +71,11 @@ class PartKey:
     def __init__(self, secret: bytes | None = None) -> None:
         self.secret = secret or os.urandom(KEY_BYTES)
 
-    def apply(self, offset: int, data: bytes) -> bytes:
+    def apply_keystream(self, offset: int, data: bytes) -> bytes:
         """Encrypt or decrypt the bytes that begin at `offset` in the part."""
         return self.stream_at(offset).update(data)
 
-    def apply_into(self, offset: int, data: memoryview, into: memoryview) -> None:
+    def apply_keystream_into(self, offset: int, data: memoryview, into: memoryview) -> None:
         """Encrypt or decrypt the bytes that begin at `offset` into `into`, which has the same length and may be `data`
         itself."""
         self.stream_at(offset).update_into(data, into)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers import CipherContext
 
 
-class _KeyedRange(NamedTuple):
+class _RangeWithPartKey(NamedTuple):
     """A range of the object, ending at `stop`, whose chunks belong to one part and are either all compressed or all
     uncompressed."""
 
@@ -48,7 +48,7 @@ class ReadDecryptor:
             "a key must be given if and only if the version is encrypted"
         )
         self._key = key
-        self._ranges: list[_KeyedRange] = []
+        self._ranges: list[_RangeWithPartKey] = []
         # The cipher context of the last piece is reused for the next piece, because creating one is slow with a cold
         # CPU cache.
         self._stream: CipherContext | None = None
@@ -63,7 +63,7 @@ class ReadDecryptor:
             key, stop = self._key.open_part(number, size, chunks, seal).key, start
             for has_frames, refs in groupby(chunks, lambda ref: ref.frames is not None):
                 stop += sum(ref.length for ref in refs)
-                self._ranges.append(_KeyedRange(stop, start, key, has_frames))
+                self._ranges.append(_RangeWithPartKey(stop, start, key, has_frames))
         elif seal:
             raise bad_seal_error(f"part {number} has an encryption key, but its object has none")
 
@@ -100,7 +100,7 @@ class ReadDecryptor:
             self._at = offset = offset + len(some)
         return piece
 
-    def _range_at(self, offset: int) -> _KeyedRange:
+    def _range_at(self, offset: int) -> _RangeWithPartKey:
         run = self._ranges[bisect_right(self._ranges, offset, key=lambda run: run.stop)]
         assert run.part_start <= offset, "open_part() must be called before the part's bytes are decrypted"
         return run
@@ -117,7 +117,7 @@ def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> byt
             raise bad_seal_error("the object's content has an encryption key, but the object has none")
         return body.data
     ((number, size),) = part_numbers_and_sizes(body)
-    return key.open_part(number, size, body.data, body.seal).key.apply(0, body.data)
+    return key.open_part(number, size, body.data, body.seal).key.apply_keystream(0, body.data)
 
 
 def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:

@@ -25,7 +25,7 @@ async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], 
     """
     count = 0
     for target in await read_targets(meta):
-        if sealer.is_current(target.sealed):
+        if sealer.is_encrypted_with_current_key(target.sealed):
             continue
         try:
             command = SetTarget(reseal_target(target, sealer))

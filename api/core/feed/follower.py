@@ -57,7 +57,7 @@ type OpenHandler = Callable[[Feed, Subscription], AbstractAsyncContextManager[Ch
 the subscription's generation (its version number) changes."""
 
 
-class _Signal:
+class _WakeupEvent:
     """A reusable event that wakes one task. A call of `set` before the wait is not lost."""
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class FeedFollower:
         self._error = subscription.progress.error, subscription.progress.error_ms
         self._is_broken = False  # true while the handler cannot be opened, or fails to handle missed changes
         self._logged = ""
-        self._work, self._capacity_available, self._progressed = _Signal(), _Signal(), _Signal()
+        self._work, self._capacity_available, self._progressed = _WakeupEvent(), _WakeupEvent(), _WakeupEvent()
 
     def skip_to(self, cursor: int) -> None:
         """Skip the changes up to the cursor stored in the metadata, which an operator may have moved forward."""

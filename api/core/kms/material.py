@@ -86,7 +86,7 @@ def reseal_key(sealer: Sealer, key: NamedKey) -> NamedKey:
     can decrypt stay unchanged."""
 
     def reseal(sealed: bytes, associated: str) -> bytes:
-        if not sealed or sealer.is_current(sealed):
+        if not sealed or sealer.is_encrypted_with_current_key(sealed):
             return sealed
         try:
             return sealer.seal(sealer.unseal(sealed, associated), associated)

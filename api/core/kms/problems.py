@@ -85,7 +85,7 @@ class KeyHealthChecker:
             elif refusal := read_shared_state(self._keys.sealer, key).refusal:
                 states.problems[key.name] = refusal
             elif key.vault is not None:
-                probes[key.name] = _Probe(key.name, key.vault, self._samples(one, key))
+                probes[key.name] = _Probe(key.name, key.vault, self._ciphertexts_to_probe(one, key))
         results = await self._refresh_probes(probes.values())
         for name, probe in probes.items():
             result = results[probe]
@@ -96,7 +96,7 @@ class KeyHealthChecker:
                 states.expiries[name] = result.expiry
         return states
 
-    def _samples(self, listed: ListedNamedKey, key: NamedKey) -> tuple[bytes, ...]:
+    def _ciphertexts_to_probe(self, listed: ListedNamedKey, key: NamedKey) -> tuple[bytes, ...]:
         samples = list(read_shared_state(self._keys.sealer, key).samples)
         if refused := self._keys.undecryptable_keys.get(key.key_id):
             samples.append((refused.version, refused.sealed))

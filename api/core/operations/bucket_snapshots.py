@@ -35,7 +35,7 @@ class Snapshots:
         """Return the snapshots of a bucket and the state of its history."""
         return await read(self._meta, GetSnapshots(bucket), call)
 
-    async def take(self, bucket: str, label: str, call: Call) -> Snapshot:
+    async def create(self, bucket: str, label: str, call: Call) -> Snapshot:
         """Create a snapshot of the bucket with this label, and return it."""
         key = call.idempotency_key("AddSnapshot", bucket, "", label)
         return (await commit(self._meta, AddSnapshot(bucket, label), call, key)).snapshot

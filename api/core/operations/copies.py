@@ -166,7 +166,7 @@ class Copies(ObjectReads):
             found = await self.find_copy_source(source, condition, call, with_holders=with_holders)
             if found.version.encryption is not None and not with_holders:
                 found = await self.find_copy_source(source, condition, call, with_holders=True)
-            return await self.unlock(found, source.key, source_key, call), None
+            return await self.decrypt_object_key(found, source.key, source_key, call), None
         except Refused as error:
             if call.idempotency is None:
                 raise

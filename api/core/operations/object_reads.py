@@ -26,7 +26,7 @@ from api.runtime.http.records import record
 from api.runtime.http.version_ids import version_id_of
 from cluster.errors import Refused, Unavailable, translate_refusal
 from cluster.limits import LIST_LIMIT_MAX
-from cluster.machine import whole_cores
+from cluster.machine import available_cores_rounded_up
 from metaraft.protocol.classes import storage_class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
@@ -50,7 +50,7 @@ type NeededParts = Literal["content", "bytes", "checksums", "headers"]
 
 
 @record
-class PlainChunks:
+class UnencryptedRangeStream:
     """The stream of a byte range of an unencrypted version. An edge receives references to the chunks instead of the
     stream."""
 
@@ -70,7 +70,7 @@ class ObjectReads:
         self._keys = keys
         self._meta = meta
         self._reader = reader
-        self._threads = trio.CapacityLimiter(max(2, whole_cores()))
+        self._threads = trio.CapacityLimiter(max(2, available_cores_rounded_up()))
 
     async def find(
         self,
@@ -98,7 +98,7 @@ class ObjectReads:
             raise _delete_marker_error(key, found, named=version is not None)
         return found
 
-    async def unlock(
+    async def decrypt_object_key(
         self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: NeededParts = "content"
     ) -> UnlockedVersion:
         """Decrypt the object key of a version, unless the response does not need it. An SSE-C key from the client is
@@ -123,13 +123,13 @@ class ObjectReads:
         """Return the encryption of a version as responses report it to clients."""
         return self._keys.reported_encryption(version.encryption)
 
-    async def maybe_unlock(
+    async def try_decrypt_checksums(
         self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call
     ) -> UnlockedVersion:
         """Try to decrypt the checksums of a version. They stay encrypted if the request has no key that can decrypt
         them."""
         try:
-            return await self.unlock(found, key, customer_key, call, "checksums")
+            return await self.decrypt_object_key(found, key, customer_key, call, "checksums")
         except (Refused, Unavailable):
             if customer_key is not None:
                 raise
@@ -145,7 +145,7 @@ class ObjectReads:
         """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that
         verifies each block.
 
-        An encrypted version needs the `key` from `unlock`.
+        An encrypted version needs the `key` from `decrypt_object_key`.
         """
         body = found.version.body
         if isinstance(body, Inline):
@@ -157,7 +157,7 @@ class ObjectReads:
             again = partial(self._refresh_version, found, key, call)
             return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key, again=again)
 
-        return PlainChunks(found, span, stream) if key is None else stream
+        return UnencryptedRangeStream(found, span, stream) if key is None else stream
 
     async def _refresh_version(
         self, found: ObjectFound, key: ObjectKey | None, call: Call, offset: int
@@ -165,7 +165,7 @@ class ObjectReads:
         """Look up a version again during a download, and return it with its object key. The steward may have encrypted
         the version in the meantime.
 
-        Raises Unavailable (ObjectGone) if the version was deleted, and the errors of `unlock`.
+        Raises Unavailable (ObjectGone) if the version was deleted, and the errors of `decrypt_object_key`.
         """
         call = replace(call, deadline=trio.current_time() + _RELOOKUP_TIMEOUT_S)
         now = await self._find_again(found, call, offset=offset)

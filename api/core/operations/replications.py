@@ -74,7 +74,11 @@ class Replications:
         if (rules := found.rules) is None:
             return None
         return Replication(
-            decode(rules), _rules_tag(rules), link_states(found), any(route.kms for route in rules.routes), found.paused
+            decode(rules),
+            _rules_etag(rules),
+            link_states(found),
+            any(route.kms for route in rules.routes),
+            found.paused,
         )
 
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, BacklogEntry]]:
@@ -125,18 +129,18 @@ class Replications:
         found = await MetaCalls(self._meta, until=call.deadline).read_or_default(GetReplication(bucket), LinksFound(()))
         current, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
         # The configuration is unchanged, so keep the routes that an operator may have set.
-        if not is_operator and _rules_tag(rules) == _rules_tag(current):
+        if not is_operator and _rules_etag(rules) == _rules_etag(current):
             return []
         if not is_operator and new is not None:
             rules = _encode_user_rules(new, found)
-        if replaces not in (None, _rules_tag(current)) and rules != current:
+        if replaces not in (None, _rules_etag(current)) and rules != current:
             raise Refused(
                 "RulesChanged", "another request has changed the replication rules of the bucket in the meantime"
             )
         if rules == current:  # nothing to change; this also succeeds at a feature level without replication
             return []
         if rules is not None:
-            _check_search_is_safe(rules, found)
+            _check_rescan_keeps_replicas(rules, found)
             await self._check_targets(bucket, set(rules.targets).difference(current.targets if current else ()), call)
         document = None if replaces is None else b"" if current is None else current.document
         warnings = [] if rules is None else await self._test_targets(bucket, rules, current, call)
@@ -200,7 +204,7 @@ def _encode_user_rules(new: Configuration, found: LinksFound) -> ReplicationRule
     return replace(rules, routes=tuple(routes))
 
 
-def _check_search_is_safe(rules: ReplicationRuleSet, found: LinksFound) -> None:
+def _check_rescan_keeps_replicas(rules: ReplicationRuleSet, found: LinksFound) -> None:
     """Refuse a change of the rules that would start a second search for existing versions below feature level 4.
 
     Such a search would replicate the delete markers that lifecycle has created, and so delete replicas.
@@ -222,5 +226,5 @@ def _check_search_is_safe(rules: ReplicationRuleSet, found: LinksFound) -> None:
             raise Refused("LevelTooLow", f"{message}; it needs feature level 4, see `trilith level`")
 
 
-def _rules_tag(rules: ReplicationRuleSet | None) -> str:
+def _rules_etag(rules: ReplicationRuleSet | None) -> str:
     return "" if rules is None else blake3(rules.document).hexdigest(16)

@@ -34,7 +34,7 @@ _EXTRAPOLATED_FIELDS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class PredictedRewriteEffect:
     """The predicted effect of changing how a bucket is stored. Unless `is_exact` is true, the sums are extrapolated
     from the first versions.
 
@@ -140,7 +140,7 @@ class Rewrites:
         if (choice := resolve_encryption(None, bucket)) is not None:
             await self._keys.create_key(choice, (bucket.name, "*"), call)
 
-    async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
+    async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> PredictedRewriteEffect:
         """Estimate the effect of changing a bucket's scheme, of encrypting its unencrypted versions, or of both.
         Changes nothing.
 
@@ -159,4 +159,6 @@ class Rewrites:
         zones = Zones.from_disks((await read(self._meta, GetSpace(), call)).space.disks)
         disks = scheme.m if isinstance(scheme, ErasureCoded) else min(scheme.n, len(zones.pool_disk_ids(0))) - 1
         survives_zone = disks > 0 and zones.count >= ZONES_MIN
-        return Plan(scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool_disk_ids(scheme.pool)))
+        return PredictedRewriteEffect(
+            scheme, sums, sums.cursor is None, disks, survives_zone, len(zones.pool_disk_ids(scheme.pool))
+        )

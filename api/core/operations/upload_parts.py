@@ -168,7 +168,7 @@ class UploadParts:
         while True:
             renewed = self._commits.with_new_deadline(call)
             found = await self._objects.find_copy_source(source, source_condition, renewed, with_holders=True)
-            object_key = (await self._objects.unlock(found, source.key, source_key, renewed)).key
+            object_key = (await self._objects.decrypt_object_key(found, source.key, source_key, renewed)).key
             span = span_of(found.version.size)
             check_body_size(self._limits, span.stop - span.start)
             await check_quota(self._meta, upload.bucket, key, span.stop - span.start, renewed, (upload_id, number))

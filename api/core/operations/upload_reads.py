@@ -33,7 +33,7 @@ class UploadReads:
         query = ListParts(bucket=bucket, key=key, upload_id=upload_id, after=after, limit=limit)
         return await read(self._meta, query, call)
 
-    async def maybe_unlock(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
+    async def try_decrypt_checksums(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
         """Return the page of parts with its checksums decrypted, if the request has a key that can decrypt them.
 
         Raises Refused (InvalidRequest) if the client's SSE-C key is not the key of the upload.

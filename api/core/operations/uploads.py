@@ -214,7 +214,7 @@ class Uploads:
             found = await self._objects.find(written.bucket, written.key, call, version=which)
             if found.version.revision != written.revision:
                 return written
-            unlocked = await self._objects.maybe_unlock(found, written.key, customer_key, call)
+            unlocked = await self._objects.try_decrypt_checksums(found, written.key, customer_key, call)
         except Refused:
             return written
         return replace(written, checksums=unlocked.found.version.checksums, encryption=unlocked.encryption)

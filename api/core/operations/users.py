@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.check import Check
-from api.core.access.external import is_stand_in, is_stand_in_for
+from api.core.access.external import is_external_iam_name, is_iam_name_of_external_user
 from api.core.access.identities import principal_with_policies
 from api.core.access.keyring import Keyring
 from api.core.access.new_policies import parse_new_policy
@@ -25,7 +25,7 @@ from api.core.access.principal import Context
 from api.core.operations.commits import commit, read
 from api.core.operations.names import is_possible_bucket_name
 from cluster.errors import Refused, translate_refusal
-from cluster.identity import ACCESS_KEY, Credentials, invalid_key, random_credentials
+from cluster.identity import ACCESS_KEY, Credentials, random_credentials, why_credentials_invalid
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.commands import (
@@ -315,12 +315,12 @@ class Users:
             generated.access_key if new.access_key is None else new.access_key,
             generated.secret_key if new.secret_key is None else new.secret_key,
         )
-        reason = invalid_key(key)
+        reason = why_credentials_invalid(key)
         if reason is not None:
             raise Refused("InvalidArgument", reason)
         if key.access_key in (self._root, self._keyring.root_key):
             raise Refused("KeyExists", f"the access key {key.access_key!r} already exists")
-        if (new.external or is_stand_in(user)) and not is_stand_in_for(user, new.external):
+        if (new.external or is_external_iam_name(user)) and not is_iam_name_of_external_user(user, new.external):
             raise Refused(
                 "InvalidArgument",
                 "users from LDAP or an OpenID Connect provider must sign in and create their own access keys",

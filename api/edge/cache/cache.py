@@ -8,8 +8,8 @@ from typing import Literal
 import trio
 
 from api.edge.cache.download import Download, DownloadResources
-from api.edge.cache.files import block_set
-from api.edge.cache.fills import CacheCounters, Fills
+from api.edge.cache.files import block_range_mask
+from api.edge.cache.fills import BlockFetcher, CacheCounters
 from api.edge.cache.store import CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import References
@@ -17,7 +17,7 @@ from api.runtime.http.ranges import Span
 from chunkd.protocol.chunk_format import block_count
 from chunkd.protocol.fingerprints import Fingerprints
 from cluster.limits import BLOCK_BYTES, Limits
-from cluster.machine import whole_cores
+from cluster.machine import available_cores_rounded_up
 from cluster.memory import memory_budget
 
 type CacheCoverage = Literal["hit", "partial", "collapsed", "miss"]
@@ -31,9 +31,9 @@ class Cache:
         self.store = store
         self.counters = CacheCounters()
         fingerprints = Fingerprints()
-        self._fills = Fills(nursery, store, upstream, self.counters, fingerprints)
+        self._fills = BlockFetcher(nursery, store, upstream, self.counters, fingerprints)
         # More threads than cores, because they wait for the disk.
-        threads = ThreadPoolExecutor(max(8, 2 * whole_cores()), "cache")
+        threads = ThreadPoolExecutor(max(8, 2 * available_cores_rounded_up()), "cache")
         memory_bytes = memory_budget.transfer_memory_bytes_max(limits)
         self._sources = DownloadResources(
             store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes
@@ -55,7 +55,10 @@ class Cache:
             first, last = one.stored_range(first, last)
             if not (has_some or lacks_some) and self._fills.blocks_in_flight(one.chunk_id) >> first // BLOCK_BYTES & 1:
                 return "collapsed"
-            needed, cached = block_set(first // BLOCK_BYTES, block_count(last)), self.store.blocks_of(one.chunk_id)
+            needed, cached = (
+                block_range_mask(first // BLOCK_BYTES, block_count(last)),
+                self.store.blocks_of(one.chunk_id),
+            )
             has_some |= bool(needed & cached)
             lacks_some |= bool(needed & ~cached)
         return "miss" if not has_some else "partial" if lacks_some else "hit"

@@ -20,8 +20,8 @@ from typing import NamedTuple
 import trio
 
 from api.core.data.frames import FrameReader
-from api.edge.cache.files import BlockReadResult, block_set, read_blocks, read_nowait, run_length
-from api.edge.cache.fills import SLICE_BLOCKS, CacheCounters, Fills, slice_end
+from api.edge.cache.files import BlockReadResult, block_range_mask, count_consecutive_blocks, read_blocks, read_nowait
+from api.edge.cache.fills import SLICE_BLOCKS, BlockFetcher, CacheCounters, aligned_fetch_end
 from api.edge.cache.store import CachedChunk, CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import GetReferences, References, decode, encode
@@ -59,7 +59,7 @@ class DownloadResources:
     together."""
 
     store: CacheStore
-    fills: Fills
+    fills: BlockFetcher
     fingerprints: Fingerprints
     upstream: Upstream
     threads: ThreadPoolExecutor
@@ -134,7 +134,7 @@ class Download:
         until = trio.current_time() + (_RETRY_TIMEOUT_S if self._at > self._start else 0)
         while True:
             try:
-                self._piece = await self._read_renewing_tickets()
+                self._piece = await self._read_piece_renewing_tickets()
             except Unavailable as error:
                 if error.code in ("ObjectGone", "EdgeRefused") or trio.current_time() >= until:
                     raise
@@ -142,7 +142,7 @@ class Download:
             else:
                 return self._piece
 
-    async def _read_renewing_tickets(self) -> memoryview:
+    async def _read_piece_renewing_tickets(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
             # A refusal means that the edge's ticket for the chunk has expired. ObjectGone may mean that a background
             # rewrite has replaced the object's chunks. In both cases, new chunk references are requested.
@@ -162,7 +162,9 @@ class Download:
         chunk_range = self._chunk_range_at(self._at)
         frames = self._references.chunks[number].frames
         piece = await (
-            self._read_stored(chunk_range) if frames is None else self._read_decompressed(frames, chunk_range.content)
+            self._read_stored_bytes(chunk_range)
+            if frames is None
+            else self._read_decompressed(frames, chunk_range.content)
         )
         self._at += len(piece)
         new, counters = max(0, self._at - self._counted_to), self._sources.counters
@@ -178,7 +180,7 @@ class Download:
                 self._next = self._maybe_begin_read(following)
         return piece
 
-    async def _read_stored(self, chunk_range: _ChunkRange) -> memoryview:
+    async def _read_stored_bytes(self, chunk_range: _ChunkRange) -> memoryview:
         """Return the next stored bytes of a chunk range."""
         return (await self._read_blocks(chunk_range))[chunk_range.offset % BLOCK_BYTES :][
             : chunk_range.end - chunk_range.offset
@@ -188,7 +190,7 @@ class Download:
         """Return the next decompressed bytes of a range in the current chunk's content."""
         reader = self._frames = self._frames or FrameReader(frames, *content)
         while not reader.has_content:
-            reader.feed(await self._read_stored(self._chunk_range_at(self._at)))
+            reader.feed(await self._read_stored_bytes(self._chunk_range_at(self._at)))
         piece = await reader.read(self._blocks_per_piece() * BLOCK_BYTES)
         if content.start + len(piece) == content.stop:
             self._frames = None
@@ -207,7 +209,7 @@ class Download:
         if number not in self._held:
             chunk = store.hold(reference.chunk_id, reference.chunk_bytes)
             self._held[number] = chunk, chunk.blocks
-            if at >= self._counted_to and not block_set(first, stop) & ~chunk.blocks:
+            if at >= self._counted_to and not block_range_mask(first, stop) & ~chunk.blocks:
                 store.count_hit(chunk)
         chunk, cached = self._held[number]
         return _ChunkRange(chunk, reference.ticket, offset, end, first, stop, cached, content)
@@ -239,7 +241,7 @@ class Download:
             if read.data:
                 self._sources.fingerprints.add(chunk.chunk_id, chunk.length, chunk_range.first, read.fingerprints)
                 return read.data
-        stop = slice_end(chunk_range.first, min(chunk_range.stop, chunk_range.first + self._blocks_per_piece()))
+        stop = aligned_fetch_end(chunk_range.first, min(chunk_range.stop, chunk_range.first + self._blocks_per_piece()))
         async with aclosing(fills.fetch(chunk, chunk_range.ticket, chunk_range.first, stop)) as batches:
             return memoryview(b"".join([data async for _, data in batches]))
 
@@ -249,7 +251,7 @@ class Download:
         until = min(at + window, self._stop, self._starts[-1])
         while at < until:
             chunk_range = self._chunk_range_at(at)
-            stop = slice_end((chunk_range.offset + until - at - 1) // BLOCK_BYTES, chunk_range.stop)
+            stop = aligned_fetch_end((chunk_range.offset + until - at - 1) // BLOCK_BYTES, chunk_range.stop)
             self._sources.fills.read_ahead(chunk_range.chunk, chunk_range.ticket, chunk_range.first, stop)
             at += chunk_range.content.stop - chunk_range.content.start
 
@@ -282,7 +284,7 @@ class Download:
     def _cached_block_count(self, chunk_range: _ChunkRange) -> int:
         """Return how many cached blocks from the start of a range fit into the next piece."""
         return min(
-            run_length(chunk_range.chunk.blocks, chunk_range.first),
+            count_consecutive_blocks(chunk_range.chunk.blocks, chunk_range.first),
             chunk_range.stop - chunk_range.first,
             self._blocks_per_piece(),
         )

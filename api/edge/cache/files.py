@@ -53,12 +53,12 @@ class BlockReadResult(NamedTuple):
     hashes: bytes
 
 
-def block_set(first: int, stop: int) -> int:
+def block_range_mask(first: int, stop: int) -> int:
     """Return the bitmask of the blocks [first, stop)."""
     return (1 << stop) - (1 << first)
 
 
-def run_length(blocks: int, first: int) -> int:
+def count_consecutive_blocks(blocks: int, first: int) -> int:
     """Return how many consecutive blocks, starting at block `first`, are in the bitmask."""
     rest = blocks >> first
     return (~rest & (rest + 1)).bit_length() - 1
@@ -106,7 +106,7 @@ def read_blocks(
         finally:
             os.close(file)
     except (OSError, Corrupt):
-        return BlockReadResult(memoryview(b""), b"", block_set(0, block_count(length)), b"")
+        return BlockReadResult(memoryview(b""), b"", block_range_mask(0, block_count(length)), b"")
     fingerprints = fingerprints_of(data)
     if known_fingerprints and fingerprints == known_fingerprints:
         return BlockReadResult(data, fingerprints, 0, hashes)
@@ -165,7 +165,7 @@ def _written_blocks(path: str, stat: os.stat_result) -> int:
     length = stat.st_size - DATA_OFFSET
     if not 0 < length <= CHUNK_BYTES:
         return 0
-    blocks = block_set(0, block_count(length))
+    blocks = block_range_mask(0, block_count(length))
     if stat.st_blocks * 512 >= stat.st_size:
         return blocks
     file, at = os.open(path, os.O_RDONLY | os.O_CLOEXEC), DATA_OFFSET
@@ -174,7 +174,7 @@ def _written_blocks(path: str, stat: os.stat_result) -> int:
             at = stat.st_size
             with suppress(OSError):  # ENXIO: the hole extends to the end
                 at = os.lseek(file, hole, os.SEEK_DATA)
-            blocks &= ~block_set((hole - DATA_OFFSET) // BLOCK_BYTES, block_count(at - DATA_OFFSET))
+            blocks &= ~block_range_mask((hole - DATA_OFFSET) // BLOCK_BYTES, block_count(at - DATA_OFFSET))
             if at == stat.st_size:
                 break
     finally:

@@ -11,13 +11,13 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.edge.cache.files import block_set, run_length, write_blocks
+from api.edge.cache.files import block_range_mask, count_consecutive_blocks, write_blocks
 from api.edge.cache.store import CachedChunk, CacheStore
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.protocol import GetBlocks, encode
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, chunk_mismatch_reason, first_corrupt_block
 from chunkd.protocol.fingerprints import Fingerprints, fingerprints_of
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, MIB
 from cluster.memory import memory_budget
@@ -43,7 +43,7 @@ class CacheCounters:
 
 
 @dataclass(eq=False)
-class _Fill:
+class _BlockFetch:
     """A task that fetches the blocks [first, stop) of a chunk from the origin. As blocks arrive, `first` advances, and
     the event `progress` is set and replaced with a new event."""
 
@@ -54,7 +54,7 @@ class _Fill:
     error: TrilithError | None = None
 
 
-class Fills:
+class BlockFetcher:
     """Manages the fills, which are the tasks that fetch blocks from the origin into the cache. They run in
     `nursery`."""
 
@@ -71,23 +71,23 @@ class Fills:
         self._store = store
         self._upstream = upstream
         self._counters = counters
-        self._running: dict[bytes, list[_Fill]] = {}
+        self._running: dict[bytes, list[_BlockFetch]] = {}
         self._count = 0
         self._fetches_max = memory_budget.scaled_count(8 * MIB, FETCHES_MAX, 4)
         self._fetch_limiter = trio.Semaphore(self._fetches_max)
 
     def blocks_in_flight(self, chunk_id: bytes) -> int:
         """Return the set of a chunk's blocks that are being fetched."""
-        return sum(block_set(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
+        return sum(block_range_mask(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
 
     def read_ahead(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> None:
         """Start fetching the missing blocks in [first, stop), as far as the limit on concurrent fetches allows."""
-        while missing := block_set(first, stop) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id):
+        while missing := block_range_mask(first, stop) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id):
             if self._count >= self._fetches_max // 2 or not self._store.is_writable:
                 return
             self._start_fill(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 
-    def ensure_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
+    def ensure_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch | None:
         """Return the running fetch (fill) that includes the missing block `first`. If there is none, start a fetch of
         the blocks up to `stop`.
 
@@ -165,22 +165,26 @@ class Fills:
         if left:
             raise _corrupt_chunk_error(f"{left} bytes are missing")
 
-    def _start_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _Fill:
-        missing = block_set(first, slice_end(first, stop)) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id)
-        fill = _Fill(ticket, first, first + run_length(missing, first))
+    def _start_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch:
+        missing = (
+            block_range_mask(first, aligned_fetch_end(first, stop))
+            & ~chunk.blocks
+            & ~self.blocks_in_flight(chunk.chunk_id)
+        )
+        fill = _BlockFetch(ticket, first, first + count_consecutive_blocks(missing, first))
         self._running.setdefault(chunk.chunk_id, []).append(fill)
         self._count += 1
         self._nursery.start_soon(self._run_fill, self._store.hold(chunk.chunk_id, chunk.length), fill)
         return fill
 
-    async def _run_fill(self, chunk: CachedChunk, fill: _Fill) -> None:
+    async def _run_fill(self, chunk: CachedChunk, fill: _BlockFetch) -> None:
         try:
             async with aclosing(self.fetch(chunk, fill.ticket, fill.first, fill.stop)) as batches:
                 header = True
                 async for hashes, data in batches:
                     arguments = chunk.path, chunk.length, hashes if header else None, fill.first, data
                     await trio.to_thread.run_sync(write_blocks, *arguments)
-                    stored = block_set(fill.first, fill.first + block_count(len(data)))
+                    stored = block_range_mask(fill.first, fill.first + block_count(len(data)))
                     chunk.hashes, header = hashes, False
                     self._fingerprints.add(chunk.chunk_id, chunk.length, fill.first, fingerprints_of(data))
                     self._store.set_blocks(chunk, chunk.blocks | stored)
@@ -191,11 +195,11 @@ class Fills:
             fill.error = error
         except OSError as error:
             self._store.record_write_failure(error)
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises what must propagate
+        except BaseException as error:  # noqa: BLE001 - `log_or_reraise_connection_error` re-raises what must propagate
             fill.error = Unavailable(
                 "InternalError", "the edge failed to fetch a chunk from its origin; see the edge's log"
             )
-            contain_error(error, "handler_failed", (TrilithError,))
+            log_or_reraise_connection_error(error, "handler_failed", (TrilithError,))
         finally:
             self._count -= 1
             self._running[chunk.chunk_id].remove(fill)
@@ -205,7 +209,7 @@ class Fills:
             fill.progress.set()
 
 
-def slice_end(first: int, stop: int) -> int:
+def aligned_fetch_end(first: int, stop: int) -> int:
     """Return the end of the aligned 1 MiB slice that contains the block `first`, or `stop` if that is smaller."""
     return min(stop, (first // SLICE_BLOCKS + 1) * SLICE_BLOCKS)
 

@@ -56,7 +56,7 @@ class CacheStore:
         self._measured_at = self._failed_at = -math.inf
         for _, chunk_id, blocks in sorted(files.scan_cache_folder(self._folder)):
             self._blocks[chunk_id] = blocks
-            self._fifo.put(chunk_id, _charged_bytes(blocks), skip_small_queue=True)
+            self._fifo.put(chunk_id, _accounted_disk_bytes(blocks), skip_small_queue=True)
         self._evict()
 
     @property
@@ -109,7 +109,7 @@ class CacheStore:
             self._fifo.discard(chunk.chunk_id)
             return
         self._blocks[chunk.chunk_id] = blocks
-        self._fifo.put(chunk.chunk_id, _charged_bytes(blocks))
+        self._fifo.put(chunk.chunk_id, _accounted_disk_bytes(blocks))
         self._update_capacity()
         self._evict()
 
@@ -148,5 +148,5 @@ class CacheStore:
             os.unlink(files.chunk_file_path(self._folder, chunk_id))
 
 
-def _charged_bytes(blocks: int) -> int:
+def _accounted_disk_bytes(blocks: int) -> int:
     return DATA_OFFSET + blocks.bit_count() * BLOCK_BYTES

@@ -4,7 +4,7 @@ The origin marks the responses that may be cached (`api.core.access.cache_header
 all its data is cached. While the edge receives no evictions from the origin, a cached response is used only in place of
 an error.
 
-The `EvictionFollower` receives the origin's evictions through a long poll, and tracks whether the cached responses are
+The `EvictionPoller` receives the origin's evictions through a long poll, and tracks whether the cached responses are
 current.
 """
 
@@ -64,7 +64,7 @@ batches."""
 _RETRY_S = 0.5
 
 
-class EvictionFollower:
+class EvictionPoller:
     """Polls the origin for evictions, and applies them to `cached` while `run` is running."""
 
     def __init__(self, upstream: Upstream, cached: CachedResponses) -> None:
@@ -123,7 +123,7 @@ class PublicReads:
         self._forwarder = forwarder
         self._cache = cache
         self.cached = CachedResponses(memory_budget.scaled_bytes(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
-        self.follower = EvictionFollower(upstream, self.cached)
+        self.follower = EvictionPoller(upstream, self.cached)
         self.local = 0
 
     async def handle(self, request: Request) -> Response:
@@ -135,7 +135,7 @@ class PublicReads:
             return self._maybe_serve_fresh(request, key) or await self._forward(request, key)
         response = await self._forwarder.handle(request)
         if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
-            self.cached.evict([_url_tag(request)])  # so that the client reads its own write (RFC 9111 4.4)
+            self.cached.evict([_cache_tag_of_url(request)])  # so that the client reads its own write (RFC 9111 4.4)
         return response
 
     def _maybe_serve_fresh(self, request: Request, key: _CacheKey) -> Response | None:
@@ -148,18 +148,18 @@ class PublicReads:
             return None
         return self._maybe_respond_from_cache(request, cached, "hit")
 
-    def _stale_fallback(self, key: _CacheKey) -> CachedResponse | None:
+    def _find_usable_stale_response(self, key: _CacheKey) -> CachedResponse | None:
         cached = self.cached.get(key)
         return cached if cached is not None and _age_s(cached) < cached.lifetime.bridging_s else None
 
     def _maybe_serve_stale(self, request: Request, key: _CacheKey) -> Response | None:
-        cached = self._stale_fallback(key)
+        cached = self._find_usable_stale_response(key)
         return None if cached is None else self._maybe_respond_from_cache(request, cached, "hit; detail=stale-if-error")
 
     async def _forward(self, request: Request, key: _CacheKey) -> Response:
         answer = None
         try:
-            with trio.move_on_after(math.inf if self._stale_fallback(key) is None else SERVE_STALE_AFTER_S):
+            with trio.move_on_after(math.inf if self._find_usable_stale_response(key) is None else SERVE_STALE_AFTER_S):
                 answer = await self._forward_and_cache(request, key)
         except Unavailable as error:
             if error.code == "EdgeRefused" or (stale := self._maybe_serve_stale(request, key)) is None:
@@ -183,7 +183,7 @@ class PublicReads:
                 self.cached.drop(key)
             if response.status == 200 and _is_unconditional_full_get(request) and _is_cacheable(answer):
                 lifetime = shared_cache_lifetime(dict(response.headers), time.time())
-                tags = (*map(int, answer.edge_headers[TAGS].split()), _url_tag(request))
+                tags = (*map(int, answer.edge_headers[TAGS].split()), _cache_tag_of_url(request))
                 size = estimate_memory_bytes(answer, sum(len(part or "") for part in key))
                 if lifetime is not None:
                     self.cached.maybe_add(key, CachedResponse(answer, tags, lifetime, since, size), fill)
@@ -254,7 +254,7 @@ def _cache_key(request: Request) -> _CacheKey | None:
     return _CacheKey(request.scheme, host, request.path, request.query, headers.get("origin"), mode)
 
 
-def _url_tag(request: Request) -> int:
+def _cache_tag_of_url(request: Request) -> int:
     return hash((request.headers.get("host"), request.path))
 
 

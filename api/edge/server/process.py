@@ -130,7 +130,7 @@ async def _serve(
         )(request)
 
     new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=STALL_TIMEOUT_S, polled=(*CHECKS, b"/metrics"))
-    origin = TrustedProxies(settings.trusted_proxies).origin
+    origin = TrustedProxies(settings.trusted_proxies).resolve_client
     request_limiter = RequestSlots(limits, idle=lambda: len(connections.stalls))
     port = new_port(route, errors, places=request_limiter, origin=origin, counters=counters)
     listener = Listener(settings.port, settings.tls)

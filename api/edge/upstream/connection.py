@@ -202,7 +202,7 @@ class Connection:
 
     async def _read_reply(self, method: str) -> Reply:
         buffer = self.buffer
-        while (end := buffer.find(b"\r\n\r\n")) < 0 and not _is_partial_head(buffer):
+        while (end := buffer.find(b"\r\n\r\n")) < 0 and not _has_incomplete_streamed_headers(buffer):
             if len(buffer) > _HEAD_BYTES_MAX:
                 raise ConnectionBroken(f"the response headers have more than {_HEAD_BYTES_MAX} bytes")
             buffer += await self.receive()
@@ -270,7 +270,7 @@ class Connection:
         self._stream.close()
 
 
-def _is_partial_head(buffer: bytearray) -> bool:
+def _has_incomplete_streamed_headers(buffer: bytearray) -> bool:
     """Return whether the buffer holds the first header lines of a long-running response, whose other headers come
     later."""
     return buffer.endswith(b"\r\n") and b"\r\ntransfer-encoding: chunked\r\ndate: " in buffer.lower()

@@ -311,7 +311,11 @@ class Upstream:
                 connection = idle or await host.connect()
                 return await connection.exchange(method, message, upload)
             except ConnectionBroken as error:
-                if connection is not None and not is_read and (connection.has_sent_all or not _needs_body(upload)):
+                if (
+                    connection is not None
+                    and not is_read
+                    and (connection.has_sent_all or not _takes_effect_only_with_full_body(upload))
+                ):
                     text = "the edge lost its connection to the origin before it received a response"
                     raise OutcomeUnknown("OriginUnreachable", text) from error
                 if connection is not None and connection.has_begun_body:
@@ -356,7 +360,7 @@ def _signed_headers(request: Request) -> list[str]:
     return found[1].split(";") if found else []
 
 
-def _needs_body(upload: Request | None) -> bool:
+def _takes_effect_only_with_full_body(upload: Request | None) -> bool:
     """Return whether a write can only take effect once its entire body is sent. A delete or a copy may ignore its
     body."""
     return upload is not None and upload.method == "PUT" and not any("copy-source" in name for name in upload.headers)

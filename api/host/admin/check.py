@@ -15,8 +15,8 @@ from api.core.kms.service import KeyService
 from api.host.admin.check_meter import PROGRESS_LINE_INTERVAL_S, open_check_meter
 from api.host.admin.counters import compare_counters
 from api.host.session import run_with_admin, run_with_cluster
-from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
-from api.operator.admin.check.bookmarks import Bookmarks, open_bookmarks
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
+from api.operator.admin.check.bookmarks import Bookmarks, open_saved_progress
 from api.operator.admin.check.comparison import AffectedObject, Comparison, Report
 from api.operator.admin.check.lost import DeletionPlan, apply_deletion
 from api.operator.admin.check.mirrors import check_mirrors
@@ -36,14 +36,14 @@ from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import MetaClient
 
 
-def run_check(config: Config, request: CheckRequest, observer: Observer = SILENT_OBSERVER) -> Comparison:
+def run_check(config: Config, request: CheckRequest, observer: ActionObserver = SILENT_OBSERVER) -> Comparison:
     """Compare the metadata with the disks, and verify or repair replicas if `request` specifies that.
 
     An interrupted check with the same options is resumed. Raises Refused (NoSuchBucket) if the request specifies an
     unknown bucket.
     """
     options = msgspec.msgpack.encode((config.cluster_id, request.read, request.repair))
-    with open_bookmarks(config.path(config.run), options, restart=request.restart is True) as marks:
+    with open_saved_progress(config.path(config.run), options, restart=request.restart is True) as marks:
         if marks.continued_ms:
             observer.notice(
                 f"continuing the check that began at {iso_time_in_seconds(marks.continued_ms)}; "
@@ -63,7 +63,7 @@ def run_check(config: Config, request: CheckRequest, observer: Observer = SILENT
             return run_with_cluster(config, act)
 
 
-def delete_lost_objects(config: Config, before: Report, plan: DeletionPlan, observer: Observer) -> Report:
+def delete_lost_objects(config: Config, before: Report, plan: DeletionPlan, observer: ActionObserver) -> Report:
     """Delete the lost objects in `plan`, except locked objects, and check the cluster again.
 
     The returned report keeps the read and repair totals of the earlier report, `before`.
@@ -84,7 +84,7 @@ def delete_lost_objects(config: Config, before: Report, plan: DeletionPlan, obse
     return report
 
 
-def report_check_result(config: Config, request: CheckRequest, report: Report, observer: Observer) -> CommandExit:
+def report_check_result(config: Config, request: CheckRequest, report: Report, observer: ActionObserver) -> CommandExit:
     """Add the problems of the metadata mirrors to the report, print the report, and return the check's exit code."""
     report.mirrors, unread = run_with_cluster(config, lambda meta, _nodes: check_mirrors(meta, read=request.read == ""))
     report.unchecked += unread
@@ -99,7 +99,7 @@ def report_check_result(config: Config, request: CheckRequest, report: Report, o
     return CommandExit.OK if report.is_complete else CommandExit.UNAVAILABLE
 
 
-def report_backups_with_lost_chunks(config: Config, report: Report, observer: Observer) -> None:
+def report_backups_with_lost_chunks(config: Config, report: Report, observer: ActionObserver) -> None:
     """Tell the user which full backups contain the lost chunks."""
     # Imported late: it is slow to import, and works only on Linux.
     from api.host.admin.lost_advice import describe_backups_with_lost_chunks
@@ -108,7 +108,7 @@ def report_backups_with_lost_chunks(config: Config, report: Report, observer: Ob
         observer.notice(escape_for_terminal(line))
 
 
-def _verify_replicas(config: Config, scope: Name | None, marks: Bookmarks, observer: Observer) -> Verification:
+def _verify_replicas(config: Config, scope: Name | None, marks: Bookmarks, observer: ActionObserver) -> Verification:
     async def act(meta: MetaClient, nodes: Nodes) -> Verification:
         set_proxy(config.outbound)
         admin = Admin(config, meta, nodes, progress)
@@ -136,7 +136,7 @@ def _verify_replicas(config: Config, scope: Name | None, marks: Bookmarks, obser
         ) from error
 
 
-async def _report_progress(reading: Verification, observer: Observer) -> None:
+async def _report_progress(reading: Verification, observer: ActionObserver) -> None:
     while True:
         await trio.sleep(PROGRESS_LINE_INTERVAL_S)
         read = reading.read
@@ -148,7 +148,7 @@ async def _report_progress(reading: Verification, observer: Observer) -> None:
             observer.notice("counting the bytes to verify")
 
 
-class _TerminalObserver(Observer):
+class _TerminalObserver(ActionObserver):
     def result_line(self, text: str) -> None:
         print_line(text)
 

@@ -12,7 +12,7 @@ PROGRESS_LINE_INTERVAL_S = 60.0
 """The interval between progress lines when the output goes to a log file."""
 
 
-class _LineMeter(ProgressMeter):
+class _TextLineProgressMeter(ProgressMeter):
     def __init__(self, say: Callable[[str], None], amount: Callable[[int], str]) -> None:
         super().__init__(None)
         self._format_amount = amount
@@ -36,4 +36,4 @@ class _LineMeter(ProgressMeter):
 def open_check_meter(say: Callable[[str], None], *, in_bytes: bool = False) -> Iterator[ProgressMeter]:
     """Yield a progress bar if standard error is a terminal, or else a meter that passes progress lines to `say`."""
     with progress_meter(in_bytes=in_bytes) as bar:
-        yield bar if bar.is_shown else _LineMeter(say, human_bytes if in_bytes else "{:,}".format)
+        yield bar if bar.is_shown else _TextLineProgressMeter(say, human_bytes if in_bytes else "{:,}".format)

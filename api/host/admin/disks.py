@@ -30,7 +30,7 @@ from api.host.recovery.surviving_files import (
     next_aside_folder,
 )
 from api.host.session import run_with_admin, run_with_cluster
-from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer, Plan
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin, Plan
 from api.operator.admin.disks.add import apply_addition, plan_addition
 from api.operator.admin.disks.listing import describe_disks
 from api.operator.admin.disks.movement import estimate_rebalancing
@@ -48,7 +48,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restore_record
 from cluster.local.role_logs import last_logged_reason
 from cluster.local.sections import remove_chunkd_section
-from cluster.local.supervisor import PID_FILE, RUN_NAME, request_removal, request_start, wait_until_stored
+from cluster.local.supervisor import PID_FILE, RUN_NAME, request_removal, request_start, wait_until_saved_to_drives
 from cluster.local.weights import weight_for_size
 from cluster.ports import is_address_in_use
 from cluster.process import read_pid
@@ -71,7 +71,7 @@ class NewDiskOptions(NamedTuple):
 
 
 def add_disk_in_folder(
-    config: Config, new: NewDiskOptions, observer: Observer, *, plan: bool, discard_newer: bool
+    config: Config, new: NewDiskOptions, observer: ActionObserver, *, plan: bool, discard_newer: bool
 ) -> None:
     """Prepare the folder that the operator specified, and add a chunk daemon for it with `add_daemon`.
 
@@ -89,7 +89,7 @@ def add_disk_in_folder(
 def add_daemon(
     config: Config,
     new: NewDiskOptions,
-    observer: Observer = SILENT_OBSERVER,
+    observer: ActionObserver = SILENT_OBSERVER,
     *,
     plan: bool = False,
     is_admitted: bool = False,
@@ -160,14 +160,17 @@ def add_daemon(
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
             )
         return
-    wait_until_stored(Path(config.base))  # so that a registered disk is still in cluster.toml after a power cut
+    # So that a registered disk is still in cluster.toml after a power cut.
+    wait_until_saved_to_drives(Path(config.base))
     if read_pid(pid_file(config, node)) is None and not request_start(Path(config.base, RUN_NAME), node.name):
         command = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
         observer.notice(f"no supervisor is running on this host; start the chunk daemon with {command}")
     _register_disk(config, node, node.weight, observer)
 
 
-def register_remote_disk(config: Config, new: NewDiskOptions, listen: str, observer: Observer, *, plan: bool) -> None:
+def register_remote_disk(
+    config: Config, new: NewDiskOptions, listen: str, observer: ActionObserver, *, plan: bool
+) -> None:
     """Register the disk of a daemon that runs at `listen` on another host. `new` must have a name."""
     assert new.name is not None
     zone = new.zone or _zone_of_remote_host(config, listen) or new.name
@@ -175,7 +178,7 @@ def register_remote_disk(config: Config, new: NewDiskOptions, listen: str, obser
     _register_disk(config, node, new.weight, observer, plan=plan)
 
 
-def change_disk(config: Config, name: str, request: DiskRequest, observer: Observer = SILENT_OBSERVER) -> None:
+def change_disk(config: Config, name: str, request: DiskRequest, observer: ActionObserver = SILENT_OBSERVER) -> None:
     """Change the settings of a disk, drain it, or remove it.
 
     If a removed disk is in this host's cluster.toml, also stop its process and delete its section. Raises Refused if
@@ -195,7 +198,7 @@ def change_disk(config: Config, name: str, request: DiskRequest, observer: Obser
         _remove_local_daemon(config, node, observer)
 
 
-def _remove_local_daemon(config: Config, node: ChunkdConfig, observer: Observer) -> None:
+def _remove_local_daemon(config: Config, node: ChunkdConfig, observer: ActionObserver) -> None:
     """Stop the daemon of a removed disk, and delete its section from cluster.toml."""
     is_here = node in local_nodes_only(config).chunkd
     if is_here:  # request the removal even if the daemon is down, so that the supervisor stops tracking it
@@ -214,7 +217,7 @@ def _remove_local_daemon(config: Config, node: ChunkdConfig, observer: Observer)
 
 
 def adopt_old_cluster_disk(
-    config: Config, folder: Path, observer: Observer, *, plan: bool, discard_newer: bool
+    config: Config, folder: Path, observer: ActionObserver, *, plan: bool, discard_newer: bool
 ) -> bool:
     """Adopt the folder if it is a disk of the cluster from which this cluster was restored.
 
@@ -366,7 +369,7 @@ def _disk_from_config(node: ChunkdConfig) -> Disk:
 
 
 def _register_disk(
-    config: Config, node: ChunkdConfig, weight: int | None, observer: Observer, *, plan: bool = False
+    config: Config, node: ChunkdConfig, weight: int | None, observer: ActionObserver, *, plan: bool = False
 ) -> None:
     """Wait until the daemon responds, and register its disk. If `weight` is None, it is derived from the disk's
     size."""

@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Iterator
 
-from api.host.backup.catalog import Catalog
+from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.opening import open_destination, scratch_parent_folder
 from api.host.session import run_with_admin
 from api.operator.admin.check.comparison import Report
@@ -23,7 +23,7 @@ def describe_backups_with_lost_chunks(config: Config, report: Report) -> Iterato
             with open_destination(name, scratch_parent_folder(config), config) as destination:
                 if not destination.list_runs({}):
                     destination.choose_run(None)  # raises the error that explains why there is no backup run
-                count = sum(1 for _ in Catalog(destination).select(lost).entries)
+                count = sum(1 for _ in ChunkCatalog(destination).select(lost).entries)
         except (TrilithError, OSError) as error:
             yield (
                 f"the backup in {name} cannot be read here ({error}); on {run.host}, "

@@ -11,15 +11,15 @@ from api.host.background import start_detached, stop_cluster
 from api.host.recovery.steps import RecoveryPlan
 from api.host.session import run_with_admin
 from api.host.spec import HostSpec
-from api.operator.admin.action import Observer
+from api.operator.admin.action import ActionObserver
 from api.operator.admin.check.resume import apply_resume, plan_resume
 from api.operator.admin.schema import DiskRemoval
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.host_files import is_server_folder
 from cluster.local.restored import MADE_FILE, RECOVERY_FOLDER
-from cluster.local.supervisor import live_config, supervisor_pid
-from cluster.local.takeover import outer_folder
+from cluster.local.supervisor import load_supervisor_config, supervisor_pid
+from cluster.local.takeover import enclosing_minio_folder
 
 
 def require_new_drives(folder: Path, drives: Sequence[str]) -> None:
@@ -32,14 +32,16 @@ def require_new_drives(folder: Path, drives: Sequence[str]) -> None:
             "BadFolder", f"--new-drive works only for `trilith server`, and {folder} is not a directory of a server"
         )
     for one in map(Path, drives):
-        if not outer_folder(one).is_dir() or one.resolve() == folder.resolve():
+        if not enclosing_minio_folder(one).is_dir() or one.resolve() == folder.resolve():
             raise Refused(
                 "BadFolder",
                 f"--new-drive needs an existing directory other than the one being recovered, but got {one}",
             )
 
 
-def finish_server_recovery(folder: Path, plan: RecoveryPlan, drives: Sequence[str], observer: Observer) -> CommandExit:
+def finish_server_recovery(
+    folder: Path, plan: RecoveryPlan, drives: Sequence[str], observer: ActionObserver
+) -> CommandExit:
     """Start the recovered cluster on private ports, add the new drives, and stop the cluster again.
 
     If no object is missing, also remove the lost disks and resume the paused background work. The function is safe to
@@ -49,8 +51,8 @@ def finish_server_recovery(folder: Path, plan: RecoveryPlan, drives: Sequence[st
         start_detached(HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0))
     try:
         for one in drives:
-            add_server_folder(live_config(folder), Path(one), observer)
-        config = live_config(folder)
+            add_server_folder(load_supervisor_config(folder), Path(one), observer)
+        config = load_supervisor_config(folder)
         found = {node.disk_id for node in config.chunkd}
         for disk in plan.facts.disks if plan.has_all_objects else ():
             if disk.state != "removed" and disk.disk_id not in found:

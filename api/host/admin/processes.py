@@ -6,7 +6,7 @@ from pathlib import Path
 from api.client.endpoint import find_access
 from api.client.http import Client, decode
 from api.host.background import wait_until
-from api.operator.admin.action import SILENT_OBSERVER, Observer
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
 from cluster.config import CHUNK_DAEMON, MEMBER, Config, parse_address, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -57,7 +57,7 @@ def stop_process(config: Config, name: str, *, force: bool) -> None:
     """
     was_running = read_pid(_run_file_path(config, name, ".pid")) is not None
     if was_running and not force:
-        _refuse_outage(config, name)
+        _require_no_outage_without_node(config, name)
     if not request_stop(Path(config.base, RUN_NAME), name):
         raise _no_supervisor_error(config)
     request = Path(config.base, RUN_NAME, name + STOP_SUFFIX)
@@ -76,7 +76,7 @@ def stop_process(config: Config, name: str, *, force: bool) -> None:
         raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s{why}")
 
 
-def start_process(config: Config, name: str, observer: Observer = SILENT_OBSERVER) -> None:
+def start_process(config: Config, name: str, observer: ActionObserver = SILENT_OBSERVER) -> None:
     """Start a process, and wait until it is ready.
 
     Raises Unavailable: NotRunning if no supervisor is running, NotReady if the start fails, and DiskFailed if the drive
@@ -122,7 +122,7 @@ def _run_file_path(config: Config, name: str, suffix: str) -> Path:
     return config.path(config.run) / f"{name}{suffix}"
 
 
-def _refuse_outage(config: Config, name: str) -> None:
+def _require_no_outage_without_node(config: Config, name: str) -> None:
     """Check that the cluster can still serve reads and writes without the node `name`.
 
     Raises Refused (WouldStopWrites) if too few members or chunk daemons would remain, or if no API process reports

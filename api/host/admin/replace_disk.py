@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 
 from api.host.session import run_with_admin
-from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.disks.movement import estimate_drain
 from api.operator.admin.disks.replace import (
     DiskReplacementPlan,
@@ -43,7 +43,7 @@ POLL_S = 0.05
 def replace_disk(
     config: Config,
     name: str,
-    observer: Observer = SILENT_OBSERVER,
+    observer: ActionObserver = SILENT_OBSERVER,
     *,
     disk_id: str | None = None,
     lose_chunks: bool = False,

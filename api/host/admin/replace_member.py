@@ -5,7 +5,7 @@ from pathlib import Path
 
 from api.host.session import run_with_members
 from api.host.sharing import certify_node
-from api.operator.admin.action import SILENT_OBSERVER, Observer
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
 from cluster.config import MEMBER, Config, MemberConfig, TcpAddress, check_folder_available
 from cluster.errors import Refused, Unavailable
 from cluster.identity import uses_tcp
@@ -32,7 +32,7 @@ def replace_member(
     config: Config,
     name: str,
     address: str = "",
-    observer: Observer = SILENT_OBSERVER,
+    observer: ActionObserver = SILENT_OBSERVER,
     *,
     other_host: bool = False,
     new_successor: bool = False,
@@ -121,7 +121,7 @@ def _find_member_config(config: Config, name: str) -> MemberConfig:
 
 
 def _confirm_and_replace(
-    config: Config, node: MemberConfig, address: str, observer: Observer, *, other_host: bool, new_successor: bool
+    config: Config, node: MemberConfig, address: str, observer: ActionObserver, *, other_host: bool, new_successor: bool
 ) -> None:
     found = read_plan(config, node)
     plan = None if new_successor else found
@@ -129,8 +129,8 @@ def _confirm_and_replace(
         raise Refused(
             "OtherReplacement",
             f"an unfinished replacement of {node.name} uses {plan.address or 'the same address'}; finish it first "
-            f"with `trilith member replace {node.name}{_resume_options(plan)}`, or abandon it and start over with "
-            "--new-successor",
+            f"with `trilith member replace {node.name}{_command_options_for_resuming(plan)}`, "
+            "or abandon it and start over with --new-successor",
         )
 
     async def read(operator: MembershipClient) -> Membership:
@@ -153,7 +153,7 @@ def _confirm_and_replace(
     run_with_members(config, lambda operator: MemberReplacement(operator, node, made, observer.notice).run())
 
 
-def _resume_options(plan: ReplacementPlan) -> str:
+def _command_options_for_resuming(plan: ReplacementPlan) -> str:
     return (f" --socket {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
 
 

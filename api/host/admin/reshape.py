@@ -27,9 +27,9 @@ from api.client.endpoint import local_root_access
 from api.client.http import Client, decode
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
+    disk_bytes_per_byte,
     has_explicit_scheme,
     parse_scheme,
-    space_factor,
     tolerated_disk_losses,
 )
 from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
@@ -39,7 +39,7 @@ from api.host.new_node import free_addresses
 from api.host.restarts import RestartWaiter
 from api.host.session import run_with_admin, run_with_members
 from api.host.sharing import ChangePublisher, certify_node
-from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.disks.remove import DiskRemovalPlan, plan_removal
 from api.operator.admin.schema import DiskDrain, DiskRemoval
 from api.operator.schema import StatusFacts
@@ -49,7 +49,7 @@ from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.identity import uses_tcp
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status_command
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.server_layout import (
     MEMBERS,
     ServerLayout,
@@ -60,8 +60,8 @@ from cluster.local.server_layout import (
     read_layout,
     settings_for_scheme,
 )
-from cluster.local.supervisor import supervisor_pid, wait_until_stored
-from cluster.local.takeover import outer_folder
+from cluster.local.supervisor import supervisor_pid, wait_until_saved_to_drives
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import human_bytes, plural
 from cluster.work_folder import ServerFolder, server_folders
 from metaraft.members.folders import lock_journal
@@ -93,17 +93,20 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
         config,
         lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
     )
-    wait_until_stored(Path(config.base))
+    wait_until_saved_to_drives(Path(config.base))
     for folder in new:
         add_server_folder(_reload_config(config), folder)
     _register_pending_disks(_reload_config(config))
-    wait_until_stored(Path(config.base))  # once the configuration is stored, the supervisor lists the new folders
+    # Once the configuration is stored, the supervisor lists the new folders.
+    wait_until_saved_to_drives(Path(config.base))
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
-    if not is_open_to_hosts(config):
+    if not is_reachable_by_other_hosts(config):
         _adjust_members(config, staying, layout.leaving)
         _update_default_scheme(_reload_config(config), len(staying))
     config = _reload_config(config)
-    if wait_until(partial(_advance_reshape, config, len(staying), layout.leaving), STEWARD_TIMEOUT_S, pause_s=POLL_S):
+    if wait_until(
+        partial(_advance_conversion_and_drain, config, len(staying), layout.leaving), STEWARD_TIMEOUT_S, pause_s=POLL_S
+    ):
         change_layout(config, partial(_layout_after_reshape, config, len(staying), layout.leaving))
 
 
@@ -123,7 +126,7 @@ def upgrade_restored_buckets(config: Config) -> str:
     return "" if configured_scheme(config) == layout.automatic[0] else _describe_scheme(configured_scheme(config))
 
 
-def add_server_folder(config: Config, folder: Path, observer: Observer = SILENT_OBSERVER) -> None:
+def add_server_folder(config: Config, folder: Path, observer: ActionObserver = SILENT_OBSERVER) -> None:
     """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused."""
     adopt_old_cluster_disk(config, folder, observer, plan=False, discard_newer=False)
     taken = {node.name for node in config.nodes} | {
@@ -134,14 +137,14 @@ def add_server_folder(config: Config, folder: Path, observer: Observer = SILENT_
     add_daemon(config, NewDiskOptions(name, str(folder / name)), observer)
 
 
-def remove_server_folder(config: Config, folder: Path, observer: Observer, request: DiskRemoval) -> None:
+def remove_server_folder(config: Config, folder: Path, observer: ActionObserver, request: DiskRemoval) -> None:
     """Ask the supervisor to remove a folder from its server, and wait until the removal is complete.
 
     Raises Refused: UnknownNode if no running server has the folder, and CannotDrain or LastCopies if the other drives
     cannot do without it. Raises Unavailable (NotRunning) if the server stops in the meantime.
     """
     layout, folders = read_layout(config), server_folders(config.base)
-    found = next((one for one in folders if folder in (Path(one.path), outer_folder(Path(one.path)))), None)
+    found = next((one for one in folders if folder in (Path(one.path), enclosing_minio_folder(Path(one.path)))), None)
     if found is None and not {str(folder), *map(str, folder.glob(".trilith"))} & {*layout.retired}:
         known = ", ".join(one.path for one in folders)
         advice = (
@@ -172,7 +175,7 @@ def remove_server_folder(config: Config, folder: Path, observer: Observer, reque
         raise Unavailable(
             "NotRunning", "the server has stopped; start it again with this folder, and the removal continues"
         )
-    wait_until_stored(Path(config.base))
+    wait_until_saved_to_drives(Path(config.base))
     observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
         "It still contains the cluster's keys"
@@ -199,9 +202,9 @@ def _read_progress(config: Config) -> list[str]:
     return [*lines, *(f"{plural(chunks, 'chunk is', 'chunks are')} left on {name}" for name, chunks in left)]
 
 
-def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, request: DiskRemoval) -> None:
+def _begin_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
     layout, drives = read_layout(config), len(_remaining_folders(config, folder.nodes))
-    if is_open_to_hosts(config):
+    if is_reachable_by_other_hosts(config):
         raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
     if layout.leaving or not drives:
         raise Refused(
@@ -222,7 +225,7 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: Observer, req
         observer.confirm()
     retired = (*layout.retired, folder.path)
     change_layout(config, lambda old: replace(old, is_changing=True, leaving=folder.nodes, retired=retired))
-    wait_until_stored(Path(config.base))
+    wait_until_saved_to_drives(Path(config.base))
     for lost in (one for one in removals if request.lose_chunks and not one.serves):
         change_disk(config, lost.name, request)
 
@@ -250,7 +253,9 @@ async def _plan_shrink(layout: ServerLayout, drives: int, leaving: Collection[st
                     raise Refused("CannotDrain", f"the bucket {name} is set to need {scheme.disks} drives. {advice}")
                 if found.bucket.lock is not None and after.disks == 1:
                     raise Refused("CannotDrain", f"the bucket {name} has object lock, so it needs two drives")
-            needed += found.usage.bytes * (space_factor(after) - space_factor(scheme) * drives / (drives + 1))
+            needed += found.usage.bytes * (
+                disk_bytes_per_byte(after) - disk_bytes_per_byte(scheme) * drives / (drives + 1)
+            )
     statuses = [one.status for one in admin.nodes.status() if one.status and one.name not in leaving]
     if needed > (free := sum(max(0, one.bytes_free - config.limits.disk_reserve_bytes) for one in statuses)):
         has = f"the other drives have {human_bytes(free)} free"
@@ -272,7 +277,7 @@ def _remaining_folders(config: Config, leaving: Collection[str]) -> list[ServerF
 def _register_pending_disks(config: Config) -> None:
     """Register the disks whose addition was interrupted after their section was written to cluster.toml."""
     known = {disk.node for disk in _administer_quietly(config, Admin.read_space).disks}
-    for node in (one for one in config.chunkd if one.name not in known and not is_open_to_hosts(config)):
+    for node in (one for one in config.chunkd if one.name not in known and not is_reachable_by_other_hosts(config)):
         add_daemon(config, NewDiskOptions(node.name))
 
 
@@ -313,7 +318,7 @@ def _add_member(config: Config, folder: Path, name: str) -> str:
         certify_node(config, name, MEMBER)
     listen = next((node.listen for node in config.member if node.name == name), "")
     add_member(config, name, listen or free_addresses(config, name)[0], folder=folder)
-    wait_until_stored(Path(config.base))
+    wait_until_saved_to_drives(Path(config.base))
     return name
 
 
@@ -356,24 +361,24 @@ def _update_default_scheme(config: Config, drives: int) -> None:
     layout = read_layout(config)
     if (default := _default_scheme_for_drives(config, layout, drives)) != configured_scheme(config):
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
-        wait_until_stored(Path(config.base))
+        wait_until_saved_to_drives(Path(config.base))
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
         sharing.publish(
             {SETTING_PREFIX + key: msgspec.json.encode(one) for key, one in settings_for_scheme(default).items()}
         )
-        wait_until_stored(Path(config.base))
+        wait_until_saved_to_drives(Path(config.base))
         sharing.finish(restarts)
 
 
-def _advance_reshape(config: Config, drives: int, leaving: Collection[str]) -> bool:
+def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collection[str]) -> bool:
     """Do the next step in converting the buckets and draining the `leaving` disks. Returns whether everything is
     done."""
     layout = read_layout(config)
-    is_fitted = not layout.has_automatic_scheme(config) or is_open_to_hosts(config)
+    is_fitted = not layout.has_automatic_scheme(config) or is_reachable_by_other_hosts(config)
     is_fitted = is_fitted or _administer_quietly(config, partial(_convert_buckets_to_default, layout, drives))
     for name in (node.name for node in _reload_config(config).chunkd if node.name in leaving):
         planned = _administer_quietly(config, partial(plan_removal, name=name))
-        if planned.serves and not (is_fitted and _drain_and_check(config, planned)):
+        if planned.serves and not (is_fitted and _ensure_draining_and_check_done(config, planned)):
             return False
         change_disk(_reload_config(config), name, DiskRemoval())
     return is_fitted
@@ -400,7 +405,7 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
 
 
-def _drain_and_check(config: Config, planned: DiskRemovalPlan) -> bool:
+def _ensure_draining_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool:
     """Return whether a disk is drained, and start draining it if necessary.
 
     The drain is forced, because stripes of the previous erasure coding remain as garbage for an hour and must not block

@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from api.client.terminal import progress_meter
-from api.core.data.coding.bucket_schemes import parse_scheme, space_factor
+from api.core.data.coding.bucket_schemes import disk_bytes_per_byte, parse_scheme
 from api.host.admin.reshape import upgrade_restored_buckets
 from api.host.background import start_detached, stop_cluster, wait_until
 from api.host.backup.destination import Destination, RunManifest
@@ -40,7 +40,7 @@ from api.host.foreground import READY_TIMEOUT_S
 from api.host.recovery.steps import adopt_disk
 from api.host.session import run_with_admin
 from api.host.spec import HostSpec
-from api.operator.admin.action import Observer
+from api.operator.admin.action import ActionObserver
 from api.operator.admin.check.consistency import Report, check_consistency
 from chunkd.adopt import AdoptedDisk, describe_disk
 from cluster.config import FILE_NAME, ChunkdConfig, Config, Identity, load
@@ -62,13 +62,13 @@ from cluster.local.restored import (
 )
 from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout, parity_fragments_of
 from cluster.local.services import refuse_outside_sandbox
-from cluster.local.setup import unpack_setup
+from cluster.local.setup import decode_host_config_backup
 from cluster.local.sudo import require_access
-from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, live_config
-from cluster.local.takeover import outer_folder
+from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, load_supervisor_config
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import log_only_errors
 from cluster.text import human_bytes
-from cluster.work_folder import active_folder, is_supervised
+from cluster.work_folder import is_supervised, work_folder_if_running
 from metaraft.backup.backup_file import read_setup
 
 
@@ -105,7 +105,7 @@ class FullRestore:
     lose_encrypted: bool
     hosts_first: bool
     fits_disks: bool
-    observer: Observer
+    observer: ActionObserver
 
     @contextmanager
     def running_cluster(self) -> Iterator[Config]:
@@ -138,15 +138,17 @@ class FullRestore:
         if self.run_name not in (None, run):
             raise Refused("ClusterExists", f"{folder} has an unfinished restore of the backup run {run}")
         # If the operator has started `trilith server` meanwhile, that server keeps running.
-        stops = self.shape.is_server and not (is_supervised(active_folder(folder)) and (folder / COPY_FILE).exists())
+        stops = self.shape.is_server and not (
+            is_supervised(work_folder_if_running(folder)) and (folder / COPY_FILE).exists()
+        )
         try:
             port = 0 if self.shape.is_server else None
             _ensure_cluster_started(HostSpec(folders=(folder,), port=port, admin_port=port))
-            yield live_config(folder)
+            yield load_supervisor_config(folder)
         finally:
             if stops and (ended := stop_cluster(folder)):
                 self.observer.notice(ended)
-            if unfinished_restore_source(active_folder(folder)):
+            if unfinished_restore_source(work_folder_if_running(folder)):
                 goal = f"--server {self._server_folder_arguments}" if self.shape.is_server else where
                 command = f"trilith backup restore {self._source_argument} {goal}"
                 self.observer.notice(f"The restore is not finished. To continue it, run: {command}")
@@ -161,7 +163,7 @@ class FullRestore:
     @property
     def _server_folder_arguments(self) -> str:
         config = load(self.folder / FILE_NAME)
-        folders = (outer_folder(config.path(node.directory).parent) for node in config.chunkd)
+        folders = (enclosing_minio_folder(config.path(node.directory).parent) for node in config.chunkd)
         return shlex.join(map(str, dict.fromkeys(folders)))
 
     @property
@@ -189,8 +191,10 @@ class FullRestore:
                     write_cluster_keys(own_file, read_cluster_keys(key_file))
                 record_restore_source(self.folder, destination.name)
                 facts = RestoreRecord(msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True), (), run.name)
-                origin = RestoreSource(file, facts, key_file, self.credentials_file, unpack_setup(read_setup(file)))
-                made = initialize_cluster(self.folder, self._shape_with_enough_disks(origin), origin)
+                origin = RestoreSource(
+                    file, facts, key_file, self.credentials_file, decode_host_config_backup(read_setup(file))
+                )
+                made = initialize_cluster(self.folder, self._options_with_enough_disks(origin), origin)
                 if self.shape.is_server and len(made.chunkd) > 1:
                     record_automatic_api_count(made, len(made.api))
                 if origin.setup is not None and origin.setup.is_server and not self.shape.address:
@@ -198,7 +202,7 @@ class FullRestore:
         print_lost_access_keys([key for key in found.access_keys if not key.opens])
         self.observer.notice(f"restoring run {run.name} of cluster {run.metadata.cluster_id}, {format_run_time(run)}")
 
-    def _shape_with_enough_disks(self, origin: RestoreSource) -> ClusterOptions:
+    def _options_with_enough_disks(self, origin: RestoreSource) -> ClusterOptions:
         if not self.fits_disks:
             return self.shape
         with open_backup_rows(origin.snapshot) as rows:
@@ -217,7 +221,7 @@ class FullRestore:
         if drives > previous_drives:
             default = parse_scheme(default_scheme_for(drives, parity_fragments_of(made.coded)))
             # The old chunks also need space during a rewrite.
-            if self._free_bytes() > (1 + space_factor(default)) * run.content_bytes:
+            if self._free_bytes() > (1 + disk_bytes_per_byte(default)) * run.content_bytes:
                 change_layout(made, lambda _: infer_layout(made, previous_drives))
 
     def _free_bytes(self) -> int:
@@ -282,7 +286,11 @@ def restore_metadata_backup(
         check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)
         origin = RestoreSource(
-            path, RestoreRecord(snapshot, found.disks), key_file, credentials_file, unpack_setup(read_setup(path))
+            path,
+            RestoreRecord(snapshot, found.disks),
+            key_file,
+            credentials_file,
+            decode_host_config_backup(read_setup(path)),
         )
         return initialize_cluster(folder, shape, origin), found
 
@@ -332,4 +340,4 @@ def _ensure_cluster_started(spec: HostSpec) -> None:
     except subprocess.CalledProcessError as exited:
         raise Unavailable("NotReady", f"the restored cluster does not start: {exited.output}") from None
     # The supervisor of a killed restore may still be starting.
-    wait_until(lambda: os.path.exists(active_folder(spec.folder) / ENDPOINTS_FILE), READY_TIMEOUT_S, 0.1)
+    wait_until(lambda: os.path.exists(work_folder_if_running(spec.folder) / ENDPOINTS_FILE), READY_TIMEOUT_S, 0.1)

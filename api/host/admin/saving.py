@@ -28,7 +28,7 @@ def save_snapshot(
         config,
         operator_identity(config),
         replace=replace,
-        watcher=_MeterWatcher(progress),
+        watcher=_ProgressMeterListener(progress),
         records=records,
     )
     if not needs_root_to_write(file.parent):
@@ -51,7 +51,7 @@ def save_snapshot(
         return save_to(draft, export=(file, export))
 
 
-class _MeterWatcher(ProgressListener):
+class _ProgressMeterListener(ProgressListener):
     def __init__(self, meter: ProgressMeter) -> None:
         self._meter = meter
 

@@ -10,7 +10,7 @@ from api.core.data.nodes import Nodes
 from api.host.new_node import free_addresses
 from api.host.session import run_with_members
 from api.host.sharing import certify_node
-from api.operator.admin.action import SILENT_OBSERVER, Admin, Observer
+from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.hosts.locations import publish_addresses, read_members
 from api.operator.admin.hosts.removal_plan import HostRemovalPlan
 from api.operator.admin.hosts.remove import apply_host_removal, plan_host_removal
@@ -36,7 +36,7 @@ from metaraft.protocol.client import MetaClient
 from metaraft.raft.membership import RESIZE_LEVEL, SLOTS_MAX, AddLearner, Membership, RemoveSlot
 
 
-def add_next_member(config: Config, address: str, observer: Observer) -> str:
+def add_next_member(config: Config, address: str, observer: ActionObserver) -> str:
     """Add a member on this host under the next free name, or resume an interrupted addition. Returns the member's name.
 
     If `address` is empty, a free address is chosen.
@@ -52,7 +52,7 @@ def add_next_member(config: Config, address: str, observer: Observer) -> str:
 
 
 def add_member(
-    config: Config, name: str, address: str, observer: Observer = SILENT_OBSERVER, *, folder: Path | None = None
+    config: Config, name: str, address: str, observer: ActionObserver = SILENT_OBSERVER, *, folder: Path | None = None
 ) -> None:
     """Add the member `meta-N` on this host, or resume its addition, and promote the members that are ready to vote.
 
@@ -86,7 +86,7 @@ def add_member(
         run_with_members(config, act)
 
 
-def remove_member(config: Config, name: str, observer: Observer = SILENT_OBSERVER) -> None:
+def remove_member(config: Config, name: str, observer: ActionObserver = SILENT_OBSERVER) -> None:
     """Remove a member from the cluster, and stop its process if it runs on this host.
 
     Raises Refused (LevelTooLow, UnknownNode, LastMember, CostsQuorum) if the member cannot be removed, and Unavailable
@@ -123,7 +123,7 @@ async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, node
 
 
 async def remove_host(
-    config: Config, host: str, observer: Observer, meta: MetaClient, nodes: Nodes, *, lose_chunks: bool
+    config: Config, host: str, observer: ActionObserver, meta: MetaClient, nodes: Nodes, *, lose_chunks: bool
 ) -> bool:
     """Move a host's data and members to other hosts. Returns whether the host's keys are now locked out of the
     cluster."""
@@ -136,7 +136,7 @@ async def remove_host(
 
 
 async def _hand_over_member(
-    operator: MembershipClient, observer: Observer, name: str, successor_address: TcpAddress | None
+    operator: MembershipClient, observer: ActionObserver, name: str, successor_address: TcpAddress | None
 ) -> None:
     """Remove the member `name`. If `successor_address` is given, first start a successor at that address, and wait
     until it catches up."""

@@ -26,8 +26,8 @@ from msgspec.structs import replace
 from api.client.http import http_status_of
 from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
-from api.host.backup.catalog import Catalog, group_into_packs, pack_name
-from api.host.backup.connection import Connection, connect
+from api.host.backup.catalog import ChunkCatalog, group_into_packs, pack_name
+from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination, RunManifest, new_run_name
 from api.host.backup.locks import Lock
 from api.host.backup.metadata_rows import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
@@ -57,7 +57,7 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
 from cluster.local.sudo import give_folder_to_owner, require_access
 from cluster.process import release_memory, use_single_malloc_arena
 from cluster.sealing import key_id
-from metaraft.backup.runs import RecordedRun, find_backup_record, run_recorded_backup, wait_for_other_backup
+from metaraft.backup.runs import RecordedBackupRun, find_backup_record, run_recorded_backup, wait_for_other_backup
 from metaraft.backup.save import ProgressListener, save_backup
 from metaraft.protocol.commands.backups import (
     BackupProgress,
@@ -124,7 +124,7 @@ def add_backup_run(
         has_runs = bool(before.schedule or (before.good and before.good.full))
         if not has_runs:  # check first, so that a mistyped path is not recorded as a failed backup
             _require_valid_destination(cluster, destination_text)
-        with _recording_run(cluster, name, scheduled=scheduled) as record:
+        with _mark_backup_running(cluster, name, scheduled=scheduled) as record:
             scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
             opened = partial(open_destination, destination_text, scratch, config, key_file, progress)
             try:
@@ -200,7 +200,7 @@ def _is_destination_full(name: str, error: TrilithError | OSError) -> bool:
     return http_status_of(error) == "507" or error.code.endswith("QuotaExceeded")
 
 
-def _require_valid_destination(cluster: Connection, destination_text: str) -> None:
+def _require_valid_destination(cluster: BlockingClusterConnection, destination_text: str) -> None:
     if is_bucket_destination(destination_text):
         return
     require_access(folder := Path(canonical_destination(destination_text)))
@@ -227,9 +227,9 @@ def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) 
 
 
 def _write_locked_run(
-    cluster: Connection,
+    cluster: BlockingClusterConnection,
     destination: Destination,
-    record: RecordedRun,
+    record: RecordedBackupRun,
     before: BackupRecord,
     *,
     read: bool,
@@ -246,7 +246,7 @@ def _write_locked_run(
                 raise error
         read |= before.failed is not None and before.failed.code == "BackupDamaged" and not repair.damage_reports
         run = _write_run_content(cluster, destination, record, repair, read=read)
-        cluster.call(record.confirm_chunk_hold)
+        cluster.call(record.confirm_chunks_protected_from_gc)
         lock.require_still_held()
         destination.write_run(run)
         repair.delete_handled_reports()
@@ -254,15 +254,17 @@ def _write_locked_run(
 
 
 @contextmanager
-def _recording_run(cluster: Connection, name: str, *, scheduled: bool) -> Iterator[RecordedRun]:
+def _mark_backup_running(
+    cluster: BlockingClusterConnection, name: str, *, scheduled: bool
+) -> Iterator[RecordedBackupRun]:
     """Keep the backup run recorded as running in the cluster's metadata for the duration of the block, using
     `run_recorded_backup`.
 
     If the cluster cancels the run, the block's next call of `confirm` raises an error.
     """
-    started, ended = Future[RecordedRun](), Future[None]()
+    started, ended = Future[RecordedBackupRun](), Future[None]()
 
-    async def work(record: RecordedRun) -> None:
+    async def work(record: RecordedBackupRun) -> None:
         started.set_result(record)
         await trio.to_thread.run_sync(ended.result, abandon_on_cancel=True)
 
@@ -288,7 +290,10 @@ def _recording_run(cluster: Connection, name: str, *, scheduled: bool) -> Iterat
 
 @contextmanager
 def _with_schedule(
-    cluster: Connection, record: RecordedRun, schedule: BackupSchedule | None, previous: BackupSchedule | None
+    cluster: BlockingClusterConnection,
+    record: RecordedBackupRun,
+    schedule: BackupSchedule | None,
+    previous: BackupSchedule | None,
 ) -> Iterator[None]:
     """Set a backup schedule, and restore the previous schedule if the block fails.
 
@@ -322,14 +327,19 @@ class _MetadataSaveWatcher(ProgressListener):
 
 
 def _write_run_content(
-    cluster: Connection, destination: Destination, record: RecordedRun, repair: BackupScrubber, *, read: bool
+    cluster: BlockingClusterConnection,
+    destination: Destination,
+    record: RecordedBackupRun,
+    repair: BackupScrubber,
+    *,
+    read: bool,
 ) -> RunManifest:
     """Write the metadata, the chunks and the chunk list of a backup run, and return its manifest, which is not written
     yet."""
     name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
     destination.write_previous_keys()
     manifest = save_backup(admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination))
-    catalog = Catalog(destination, writes=True)
+    catalog = ChunkCatalog(destination, writes=True)
     repair.scrub_packs(catalog, manifest.state_time_ms, everything=read)
     with open_backup_rows(file, destination.count_progress) as rows:
         chunks = total = 0
@@ -365,10 +375,10 @@ def _write_run_content(
 
 
 def _upload_chunks(
-    cluster: Connection,
+    cluster: BlockingClusterConnection,
     destination: Destination,
-    catalog: Catalog,
-    record: RecordedRun,
+    catalog: ChunkCatalog,
+    record: RecordedBackupRun,
     rows: Reader,
     chunk_ids: SortedRecords,
 ) -> SortedRecords:
@@ -400,7 +410,7 @@ def _upload_chunks(
             if not is_sent:
                 lost.add(chunk.chunk_id)
         if time.monotonic() - confirmed_at > _CONFIRM_INTERVAL_S:
-            cluster.call(record.confirm_chunk_hold)
+            cluster.call(record.confirm_chunks_protected_from_gc)
             confirmed_at = time.monotonic()
     return lost
 
@@ -461,7 +471,7 @@ def extend_retention(destination: Destination, cluster_id: str) -> None:
     step_ms = DAY_MS * max(1, min(_RETENTION_ROUNDING_DAYS_MAX, days // 4))
     wanted = Retention(own.mode, -(-own.until_ms // step_ms) * step_ms)
     with Lock(store, exclusive=False).held():
-        catalog = Catalog(destination)
+        catalog = ChunkCatalog(destination)
 
         def files_needed_by(one: RunManifest) -> set[str]:
             packs = catalog.select(destination.chunk_ids(one)).by_pack()

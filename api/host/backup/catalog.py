@@ -111,7 +111,7 @@ def group_into_packs[T](chunks: Iterable[T], size_of: Callable[[T], int]) -> Ite
         yield group
 
 
-class Catalog:
+class ChunkCatalog:
     """The chunks that a backup destination contained when the catalog was loaded, and the chunks written since.
 
     Files that need an unknown key are skipped. Files in a newer format are skipped too, unless `writes` is set. Without

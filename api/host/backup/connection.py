@@ -19,7 +19,7 @@ busy."""
 
 
 @dataclass(frozen=True)
-class Connection:
+class BlockingClusterConnection:
     """A connection to the cluster for blocking code.
 
     `admin` and `client` belong to the background event loop, so only functions passed to `call` and `map` may use them.
@@ -55,10 +55,10 @@ class Connection:
 
 
 @contextmanager
-def connect(config: Config) -> Iterator[Connection]:
+def connect(config: Config) -> Iterator[BlockingClusterConnection]:
     """Connect to the cluster with the operator's identity. Raises Refused (BadKeys) if the keys cannot be loaded."""
     with enter_in_background_loop(connect_to_cluster(config)) as ((meta, nodes), token):
-        yield Connection(Admin(config, meta, nodes), meta, token)
+        yield BlockingClusterConnection(Admin(config, meta, nodes), meta, token)
 
 
 @contextmanager

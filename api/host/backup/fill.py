@@ -20,8 +20,8 @@ from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, find_chunks_by_id
 from api.core.data.coding.fragments import Fragment, StripeLayout, encode
 from api.core.data.coding.placement import plan_fragment_puts
 from api.core.data.locations import find_replicas
-from api.host.backup.catalog import Catalog, ChunkContent
-from api.host.backup.connection import Connection, connect
+from api.host.backup.catalog import ChunkCatalog, ChunkContent
+from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
 from api.host.backup.opening import open_destination, scratch_parent_folder
@@ -64,11 +64,11 @@ def restore_lost_chunks(
             return _restore_from_destination(cluster, destination)
 
 
-def _restore_from_destination(cluster: Connection, destination: Destination) -> RestoredChunks:
+def _restore_from_destination(cluster: BlockingClusterConnection, destination: Destination) -> RestoredChunks:
     destination.progress.start("finding lost chunks", None)
     if not (lost := SortedRecords(destination.scratch, _list_lost_chunks(cluster))):
         return RestoredChunks()
-    catalog = Catalog(destination)
+    catalog = ChunkCatalog(destination)
     selection = catalog.select(lost)
     done = RestoredChunks(missing=sum(1 for _ in lost))
     destination.progress.start("restoring the content", selection.size)
@@ -80,7 +80,7 @@ def _restore_from_destination(cluster: Connection, destination: Destination) -> 
     return done
 
 
-def _list_lost_chunks(cluster: Connection) -> Iterator[bytes]:
+def _list_lost_chunks(cluster: BlockingClusterConnection) -> Iterator[bytes]:
     cursor: bytes | None = b""
     while cursor is not None:
         page = cluster.call(cluster.admin.meta.read, ListChunks(cursor))
@@ -105,7 +105,7 @@ async def find_lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes
     }
 
 
-def store_restored_chunks(cluster: Connection, saved: list[ChunkContent]) -> list[int]:
+def store_restored_chunks(cluster: BlockingClusterConnection, saved: list[ChunkContent]) -> list[int]:
     """Store chunks from a backup under every scheme with which the cluster references them, and return their sizes."""
     admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
     rows = [chunk for chunk in cluster.call(find_chunks_by_id, admin.meta, [*contents]) if chunk.chunk_id in contents]

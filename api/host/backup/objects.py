@@ -20,7 +20,7 @@ from api.core.kms.material import can_decrypt_key, decrypt_credentials, decrypt_
 from api.core.kms.object_keys import unwrap_with_customer_key
 from api.core.kms.service import verify_associated_data
 from api.core.kms.vault import Vault
-from api.host.backup.catalog import Catalog, ChunkContent, IndexEntry
+from api.host.backup.catalog import ChunkCatalog, ChunkContent, IndexEntry
 from api.host.backup.connection import enter_in_background_loop
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fetched_rows import LazyBackupReader
@@ -161,7 +161,7 @@ class BackupRunReader:
         self.run = run
         self.rows = rows
         self.keys = keys
-        self._catalogs: dict[bool, tuple[Catalog, Callable[[bytes], list[IndexEntry]]]] = {}
+        self._catalogs: dict[bool, tuple[ChunkCatalog, Callable[[bytes], list[IndexEntry]]]] = {}
         self._stopped = threading.Event()
         self._lock = threading.Lock()
 
@@ -302,7 +302,7 @@ class BackupRunReader:
             start, stop = ref.frames.stored_range(*wanted)
         data = self.read_chunk(ref.chunk_id).data[start:stop]
         if key is not None:
-            data = key.apply(offset - ref.offset + start, data)
+            data = key.apply_keystream(offset - ref.offset + start, data)
         if ref.frames is None:
             return data
         frames, pieces = FrameReader(ref.frames, *wanted), []
@@ -321,7 +321,7 @@ class BackupRunReader:
         for scans in (False, True):
             with self._lock:
                 if scans not in self._catalogs:
-                    catalog = Catalog(self.destination, scans=scans)
+                    catalog = ChunkCatalog(self.destination, scans=scans)
                     self._catalogs[scans] = catalog, catalog.make_entry_lookup()
                     self.destination.progress.start("fetching the content", None)
             catalog, find = self._catalogs[scans]

@@ -15,7 +15,7 @@ from api.host.backup import blobs
 from api.host.backup.catalog import (
     INDEX_ENTRIES,
     INDEX_PACKS,
-    Catalog,
+    ChunkCatalog,
     IndexEntry,
     decode_entries,
     group_into_packs,
@@ -79,7 +79,7 @@ class _SpaceReclaimer:
         self._lock = lock
         self._result = done
         self._runs = destination.list_runs()
-        self._catalog = Catalog(destination, writes=True)
+        self._catalog = ChunkCatalog(destination, writes=True)
         self._lacks_chunks = False
         self._deleted = SortedRecords(destination.scratch)
 
@@ -98,8 +98,10 @@ class _SpaceReclaimer:
             if not file.name.startswith(kept) and file.size > blobs.OVERHEAD_BYTES:
                 self._record_deletion(file.size, is_deleted=self._delete(file.name))
         # Delete the unreferenced packs first, because a full destination has no space for rewritten packs.
-        dead = ([pack] for pack in self._sparse_packs(live) if not pack.live)
-        sparse = group_into_packs((pack for pack in self._sparse_packs(live) if pack.live), _Pack.live_bytes)
+        dead = ([pack] for pack in self._mostly_unreferenced_packs(live) if not pack.live)
+        sparse = group_into_packs(
+            (pack for pack in self._mostly_unreferenced_packs(live) if pack.live), _Pack.live_bytes
+        )
         for groups in (dead, sparse):
             for pack, is_deleted in chain.from_iterable(map_in_threads(self._repack, groups)):
                 self._record_deletion(pack.size, is_deleted=is_deleted)
@@ -108,7 +110,7 @@ class _SpaceReclaimer:
         self._result.freed_bytes = max(0, self._result.freed_bytes - self._catalog.written_bytes)
         self._compact_index()
 
-    def _sparse_packs(self, live: SortedRecords) -> Iterator[_Pack]:
+    def _mostly_unreferenced_packs(self, live: SortedRecords) -> Iterator[_Pack]:
         """Yield the packs in which less than half of the data is still needed."""
         lookup = SortedLookup(live)
         for pack_id, size, entries in self._catalog.packs():

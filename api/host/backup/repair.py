@@ -17,7 +17,7 @@ from itertools import count
 import msgspec
 from msgspec.structs import replace
 
-from api.host.backup.catalog import Catalog, pack_name
+from api.host.backup.catalog import ChunkCatalog, pack_name
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.metadata_rows import find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.streams import SortedRecords
@@ -68,7 +68,7 @@ class BackupScrubber:
             except (Corrupt, Refused, *UNDECODABLE):
                 self._length = _RING_SIZE
 
-    def scrub_packs(self, catalog: Catalog, now_ms: int, *, everything: bool) -> None:
+    def scrub_packs(self, catalog: ChunkCatalog, now_ms: int, *, everything: bool) -> None:
         """Read back and verify the packs that are due for scrubbing in this backup run. Afterwards, `catalog` reports
         the damaged chunks as missing."""
         stored_bytes = sum(size for _, size, _ in catalog.packs()) + sum(run.metadata.size for run in self.runs)
@@ -81,7 +81,7 @@ class BackupScrubber:
         if self._destination.lacks_key and self._length < _RING_SIZE:  # any other pack may need the same unknown key
             self.scrub_packs(catalog, now_ms, everything=True)
 
-    def repair_earlier_runs(self, catalog: Catalog, new: RunManifest) -> RunManifest:
+    def repair_earlier_runs(self, catalog: ChunkCatalog, new: RunManifest) -> RunManifest:
         """Repair all files except the packs, after the chunks of the `new` run have been uploaded.
 
         Returns the manifest of the new run, with the results of the repair added.
@@ -132,7 +132,7 @@ class BackupScrubber:
     def _is_due_for_scrub(self, name: str) -> bool:
         return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING_SIZE < self._length
 
-    def _recheck_run(self, run: RunManifest, catalog: Catalog, *, reads_metadata: bool) -> RunManifest:
+    def _recheck_run(self, run: RunManifest, catalog: ChunkCatalog, *, reads_metadata: bool) -> RunManifest:
         """Check an earlier run, and return its manifest updated with the chunks and files that are now missing."""
         destination, missing = self._destination, None
         with suppress(Corrupt):
@@ -150,7 +150,9 @@ class BackupScrubber:
             return replace(run, damage=error.message, id_parts=run.id_parts if has_ids else 0)
         return run
 
-    def _recompute_manifest(self, run: RunManifest, catalog: Catalog, missing: SortedRecords | None) -> RunManifest:
+    def _recompute_manifest(
+        self, run: RunManifest, catalog: ChunkCatalog, missing: SortedRecords | None
+    ) -> RunManifest:
         """Return a run's manifest, recomputed from its downloaded metadata.
 
         If `missing` is None, the run's chunk list is written again too.
@@ -164,7 +166,7 @@ class BackupScrubber:
                 missing = catalog.select(chunk_id for chunk_id, _ in referenced_chunks(rows)).missing
             return replace(run, damage="", lost=find_lost_objects(rows, missing, destination.scratch))
 
-    def _rebuild_manifest(self, name: str, catalog: Catalog, cause: Corrupt) -> None:
+    def _rebuild_manifest(self, name: str, catalog: ChunkCatalog, cause: Corrupt) -> None:
         """Rebuild a damaged manifest from the run's metadata. If the metadata is damaged too, the run is unusable and
         is removed."""
         destination, file = self._destination, self._destination.scratch / "metadata"

@@ -26,7 +26,7 @@ from api.core.data.readability import ReadabilityChecker
 from api.core.operations.lifecycle.rules import Rules
 from api.core.operations.lifecycle.stored import decode
 from api.core.operations.permissions.links import LINK_SETTINGS
-from api.host.backup.connection import Connection, connect
+from api.host.backup.connection import BlockingClusterConnection, connect
 from api.host.backup.fill import find_lost_among, store_restored_chunks
 from api.host.backup.objects import BackupRunReader, KeyOutcome
 from api.host.backup.version_writer import VersionWriter
@@ -143,7 +143,7 @@ def restore_into_bucket(
     return replace(done, notes=messages)
 
 
-def _has_lifecycle_rule(cluster: Connection, bucket: str, prefix: str) -> bool:
+def _has_lifecycle_rule(cluster: BlockingClusterConnection, bucket: str, prefix: str) -> bool:
     """Return whether an enabled lifecycle rule may apply to a key with this prefix."""
     found = decode(cluster.call(cluster.admin.meta.read, GetLifecycle(bucket)))
     covered = () if found is None else Rules(found, day_ms=1).version_prefixes
@@ -162,7 +162,7 @@ def _first_attempt_revision(record: Path, current: int) -> int:
     return current
 
 
-def _ensure_bucket(cluster: Connection, saved: BackupRunReader, source: Bucket, name: str) -> list[str]:
+def _ensure_bucket(cluster: BlockingClusterConnection, saved: BackupRunReader, source: Bucket, name: str) -> list[str]:
     """Create the bucket `name` if it is missing, and return messages for the user about that.
 
     Access rules and Object Lock are restored only if the bucket has its original name.
@@ -198,7 +198,7 @@ def _ensure_bucket(cluster: Connection, saved: BackupRunReader, source: Bucket, 
 
 @dataclass(frozen=True)
 class _KeyRestorer:
-    cluster: Connection
+    cluster: BlockingClusterConnection
     saved: BackupRunReader
     writer: VersionWriter
     source: str
@@ -231,7 +231,7 @@ class _KeyRestorer:
         for listed, original in writes:
             version = self.saved.version(self.source, by_revision[listed.revision])
             try:
-                newest = self.writer.write(key, version, original, _condition_if_unchanged(newest))
+                newest = self.writer.write(key, version, original, _unchanged_object_precondition(newest))
             except (Corrupt, Refused) as error:  # continue, so that the later versions are still restored
                 if error.code == "PreconditionFailed":
                     return KeyOutcome("newer")
@@ -247,7 +247,7 @@ class _KeyRestorer:
                     DeleteObject(
                         self.bucket.name,
                         key,
-                        _condition_if_unchanged(None),
+                        _unchanged_object_precondition(None),
                         VersionSelector.from_version_id(version_id_of(marker)),
                     )
                 )
@@ -302,7 +302,7 @@ class _KeyRestorer:
         return all(await readability.check_unreadable([name], admin.meta.deadline()))
 
 
-def _condition_if_unchanged(newest: ListedVersion | ObjectDone | None) -> Condition:
+def _unchanged_object_precondition(newest: ListedVersion | ObjectDone | None) -> Condition:
     if newest is None or newest.delete_marker:
         return Condition(if_none_match=("*",))
     return Condition(if_match=(newest.etag,), if_made_ms=newest.created_ms)

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import dataclass
 from pathlib import Path
 
-from api.client.names import Name, is_file_name, relative_key
+from api.client.names import Name, is_valid_file_name, relative_key
 from api.host.backup.objects import BackupRunReader, KeyOutcome
 from api.operator.admin.schema import Extracted
 from cluster.disk import sync_file
@@ -55,7 +55,7 @@ class _FileRestorer:
         path = relative_key(self.name.key, listed.key)
         *folders, file = path.split("/")
         is_folder = not file and not listed.size
-        if not all(map(is_file_name, folders if is_folder else (*folders, file))):
+        if not all(map(is_valid_file_name, folders if is_folder else (*folders, file))):
             raise _unsafe_key_error("the key is not a valid relative path")
         below = ListObjects(self.name.bucket, f"{listed.key}/", limit=1)
         if listed.key != self.name.key and not is_folder and self.saved.query(below).objects:

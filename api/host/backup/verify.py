@@ -6,7 +6,7 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from api.host.backup.catalog import Catalog, pack_name
+from api.host.backup.catalog import ChunkCatalog, pack_name
 from api.host.backup.connection import connect
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.metadata_rows import LISTED_OBJECTS_MAX, find_lost_objects, open_backup_rows
@@ -16,7 +16,7 @@ from api.steward.backups import host_name
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.local.owner import owner_to_switch_to
-from cluster.local.supervisor import live_config
+from cluster.local.supervisor import load_supervisor_config
 from metaraft.backup.runs import find_backup_record, record_backup_damage
 
 
@@ -38,7 +38,7 @@ def verify_run_content(destination: Destination, run: RunManifest, metadata: Pat
 
     Without `read`, only the packs that are known to be damaged are read back. The errors of `Destination` propagate.
     """
-    catalog = Catalog(destination)
+    catalog = ChunkCatalog(destination)
     if read:
         catalog.find_damaged(catalog.select(destination.chunk_ids(run)))
     elif suspects := BackupScrubber(destination).suspects:
@@ -66,7 +66,7 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
         store_damage_report(destination)
     with suppress(TrilithError, OSError):
         if config is None and newest and newest[0].folder and owner_to_switch_to(Path(newest[0].folder)) is None:
-            config = live_config(Path(newest[0].folder))
+            config = load_supervisor_config(Path(newest[0].folder))
         if config is not None:
             with connect(replace(config, chunkd=())) as cluster:
                 return cluster.call(

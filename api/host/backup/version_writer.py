@@ -26,7 +26,7 @@ from api.core.encryption.cipher import ObjectKey, PartWriteAttempt, part_numbers
 from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
 from api.host.backup.catalog import ChunkContent
-from api.host.backup.connection import Connection
+from api.host.backup.connection import BlockingClusterConnection
 from api.host.backup.fill import encode_chunk_files, store_chunk_files
 from api.host.backup.objects import BackupRunReader
 from api.operator.admin.action import Admin
@@ -75,7 +75,9 @@ class VersionWriter:
     backup.
     """
 
-    def __init__(self, cluster: Connection, saved: BackupRunReader, source: Bucket, bucket: Bucket) -> None:
+    def __init__(
+        self, cluster: BlockingClusterConnection, saved: BackupRunReader, source: Bucket, bucket: Bucket
+    ) -> None:
         config = cluster.admin.config
         self.lost_locks: list[int] = []
         self._cluster = cluster
@@ -168,7 +170,10 @@ class VersionWriter:
             command = replace(command, body=Parts(parts), chunks=chunks.for_commit())
         elif new_key is not None:
             attempt = PartWriteAttempt(new_key, 1)
-            data, md5 = attempt.key.apply(0, body.data), hashlib.md5(body.data, usedforsecurity=False).digest()
+            data, md5 = (
+                attempt.key.apply_keystream(0, body.data),
+                hashlib.md5(body.data, usedforsecurity=False).digest(),
+            )
             command = replace(command, body=Inline(data, attempt.finish(len(data), data, md5, {})[2]))
         return self.commit(command)
 
@@ -231,7 +236,7 @@ class VersionWriter:
             return replace(part, scheme=chunks.scheme)
         attempt, refs, offset = PartWriteAttempt(new_key, number), [], 0
         for ref in part.chunks:
-            data = attempt.key.apply(offset, self._saved.read_plaintext(ref))
+            data = attempt.key.apply_keystream(offset, self._saved.read_plaintext(ref))
             chunks.store(content := ChunkContent(*compute_id_and_hashes(data), data))
             refs.append(ChunkRef(content.chunk_id, 0, len(data), len(data)))
             offset += len(data)
@@ -243,7 +248,7 @@ class _PendingChunks:
     """The chunks that were stored for one metadata command. As in a client's upload, their protection from garbage
     collection is renewed until the commit."""
 
-    def __init__(self, cluster: Connection, scheme: Scheme) -> None:
+    def __init__(self, cluster: BlockingClusterConnection, scheme: Scheme) -> None:
         self.scheme = scheme
         self._cluster = cluster
         self._files: dict[tuple[bytes, int], list[StoredChunk]] = {}  # keyed by chunk id and chunk size

@@ -46,19 +46,19 @@ from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import LAYOUT_FILE
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
 from cluster.local.supervisor import keep_pid_file
-from cluster.local.takeover import outer_folder
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.work_folder import (
     DRIVES_FILE,
     HOME_LINK,
     RUN_NAME,
     FolderFinding,
     ServerFolder,
+    folder_path_hash,
     is_work_folder,
-    path_key,
     server_folders,
 )
 
@@ -134,7 +134,7 @@ class FolderSet(ExitStack):
         layout, config = self.layout, self.config
         if not layout.drives or not self.is_server or not is_work_folder(self.base):
             return False
-        lacks_members = len(config.member) < MEMBERS <= self.drive_count and not is_open_to_hosts(config)
+        lacks_members = len(config.member) < MEMBERS <= self.drive_count and not is_reachable_by_other_hosts(config)
         return layout.is_changing or bool(self.new_folders) or self.drive_count > layout.drives or lacks_members
 
     @property
@@ -169,7 +169,7 @@ class FolderSet(ExitStack):
         for one in self._cluster_folders():
             self._accept_file_changes(one, is_start=True)
         self._locate_nodes()
-        self._validate_placement()
+        self._validate_node_locations()
         self._write_all_folders(self._restrict_permissions, is_start=True)
         if len(self.folders) > 1 or not self.can_run_in_place():
             self.use_work_folder()
@@ -242,7 +242,7 @@ class FolderSet(ExitStack):
         if new_generation and len(self.folders) > 1:
             self._copy = forks.next_generation(self._copy)
         self._write_all_folders(self._store_in_folder)
-        self._settle_generation(busy)
+        self._record_majority_stored_generation(busy)
         for one in self.folders:
             if self._is_retired(one) and not one.is_detached:
                 self.detach_folder(one)
@@ -267,7 +267,7 @@ class FolderSet(ExitStack):
         return [*found, *(FolderFinding("advice", text) for text in self._notices)]
 
     def _finding_for_folder(self, one: HostFolder) -> FolderFinding | None:
-        nodes, name = self._nodes_by_folder.get(str(one.path), ()), outer_folder(one.path)
+        nodes, name = self._nodes_by_folder.get(str(one.path), ()), enclosing_minio_folder(one.path)
 
         def cause(text: str, remedy: str, *words: str) -> FolderFinding:
             return FolderFinding("degraded", text, words, nodes, remedy, str(name))
@@ -408,7 +408,7 @@ class FolderSet(ExitStack):
         self._copy = chosen
         self.keeps_copies |= any(scan.copy for scan in scans)
 
-    def _validate_placement(self) -> None:
+    def _validate_node_locations(self) -> None:
         if not self.is_server:
             return
         config, first = self.config, dict[str, Path]()
@@ -426,7 +426,7 @@ class FolderSet(ExitStack):
         ]
         if self.layout.is_changing and len(lost) < len(config.member):
             lost = []  # the configuration may have members that do not vote yet, or that have left
-        if first and 2 * len(lost) >= len(config.member) and not is_open_to_hosts(config):
+        if first and 2 * len(lost) >= len(config.member) and not is_reachable_by_other_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
             problems += "".join(
                 f"; {one.path} has diverged from the other folders" for one in self.folders if self._is_fork(one)
@@ -470,7 +470,7 @@ class FolderSet(ExitStack):
         copy, config = one.scan.copy, one.scan.config
         if copy is None or config is None or config.cluster_id != self.config.cluster_id:
             return False
-        return not forks.includes_settled_generation(self._copy, copy)
+        return not forks.includes_majority_generation(self._copy, copy)
 
     def _contents(self, one: HostFolder) -> FolderContents:
         return FolderContents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self.config)
@@ -544,7 +544,7 @@ class FolderSet(ExitStack):
         if new != self._copy or not new.generation:
             self._copy = forks.next_generation(new)
 
-    def _settle_generation(self, busy: set[HostFolder]) -> None:
+    def _record_majority_stored_generation(self, busy: set[HostFolder]) -> None:
         """Record that the current generation (version) of `cluster.copy` is settled, which means that the folders of a
         majority of the members have stored it. Does nothing without that majority.
 
@@ -612,8 +612,8 @@ class FolderSet(ExitStack):
             if listed != server_folders(self.base):
                 write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
             ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
-            paths = {path for one in ours for path in (one.path, outer_folder(one.path))}
-            set_lookup_links(self.base, {*(one.scan.identity for one in ours), *map(path_key, paths)} - {""})
+            paths = {path for one in ours for path in (one.path, enclosing_minio_folder(one.path))}
+            set_lookup_links(self.base, {*(one.scan.identity for one in ours), *map(folder_path_hash, paths)} - {""})
 
     def _read_all_folders(self, read: Callable[[HostFolder], None], seconds: float) -> None:
         for access in [one.reading.start(partial(read, one)) for one in self.folders]:

@@ -37,26 +37,28 @@ def next_generation(copy: HostFilesCopy) -> HostFilesCopy:
     """
     generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
     history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
-    return replace(copy, generation=generation, history=history, settled=_settled_generation(copy))
+    return replace(copy, generation=generation, history=history, settled=_last_majority_generation(copy))
 
 
-def includes_settled_generation(own: HostFilesCopy, other: HostFilesCopy) -> bool:
+def includes_majority_generation(own: HostFilesCopy, other: HostFilesCopy) -> bool:
     """Return whether the history of `own` includes the last version of `other` that a majority of the members' folders
     has stored."""
     listed = (*own.history, own.generation)
-    return _settled_generation(other) in listed or _settled_generation(other) < listed[0]
+    return _last_majority_generation(other) in listed or _last_majority_generation(other) < listed[0]
 
 
 def choose_majority_copy(scans: Sequence[FolderScan]) -> HostFilesCopy | None:
     """Return the newest `cluster.copy` that most folders agree with, or None if two diverged histories are tied."""
     copies = [(scan.copy or HostFilesCopy(files=scan.files), scan.nodes) for scan in scans]
-    for own, _ in sorted(copies, key=lambda pair: (_settled_generation(pair[0]), pair[0].generation), reverse=True):
+    for own, _ in sorted(
+        copies, key=lambda pair: (_last_majority_generation(pair[0]), pair[0].generation), reverse=True
+    ):
         others = [
-            (copy, nodes) for copy, nodes in copies if copy.generation and not includes_settled_generation(copy, own)
+            (copy, nodes) for copy, nodes in copies if copy.generation and not includes_majority_generation(copy, own)
         ]
-        forks = sum(not includes_settled_generation(own, copy) for copy, _ in others)
+        forks = sum(not includes_majority_generation(own, copy) for copy, _ in others)
         denying = sum(
-            includes_settled_generation(own, copy) and not nodes.isdisjoint(own.witnesses) for copy, nodes in others
+            includes_majority_generation(own, copy) and not nodes.isdisjoint(own.witnesses) for copy, nodes in others
         )
         agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
         if forks and agreeing == forks + denying:
@@ -74,8 +76,8 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
     kept running. Blocks; call it in a thread.
     """
     copies = {one: one.scan.copy for one in folders if one.scan.copy}
-    newer = [one for one, copy in copies.items() if includes_settled_generation(copy, chosen)]
-    older = [one for one, copy in copies.items() if one not in newer and includes_settled_generation(chosen, copy)]
+    newer = [one for one, copy in copies.items() if includes_majority_generation(copy, chosen)]
+    older = [one for one, copy in copies.items() if one not in newer and includes_majority_generation(chosen, copy)]
     if len(older) < len(newer):
         return False
     from metaraft.recovery.sources import find_sources  # imported late, because a normal start does not need it
@@ -84,7 +86,7 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
     return any(one.has_forked_from(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 
 
-def _settled_generation(copy: HostFilesCopy) -> int:
+def _last_majority_generation(copy: HostFilesCopy) -> int:
     """Return the last generation (version) of `cluster.copy` that a majority of the members' folders has stored.
 
     A copy written by an earlier release has no history, so its own generation is returned.

@@ -32,9 +32,9 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig
 from cluster.errors import TrilithError, Unavailable
 from cluster.local.endpoints import FAILED_FILE
 from cluster.local.hints import trilith_executable
-from cluster.local.hosts import is_open_to_hosts
-from cluster.local.supervisor import STORE_SUFFIX, STORED, Child, Supervisor
-from cluster.local.takeover import outer_folder
+from cluster.local.hosts import is_reachable_by_other_hosts
+from cluster.local.supervisor import STORE_SUFFIX, STORED, SupervisedNode, Supervisor
+from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import plural
 from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
 
@@ -197,9 +197,15 @@ class FolderMonitor:
 
         The result is empty if the host can serve, or if the nodes of other hosts may take over.
         """
-        for kind in (ApiConfig,) if is_open_to_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig):
+        for kind in (
+            (ApiConfig,) if is_reachable_by_other_hosts(self._config) else (MemberConfig, ChunkdConfig, ApiConfig)
+        ):
             children = [child for child in self._supervisor.children if isinstance(child.node, kind)]
-            lost = [child for child in children if _has_given_up(child) or child.failed_starts >= FAILED_STARTS_MAX]
+            lost = [
+                child
+                for child in children
+                if _has_failed_permanently(child) or child.failed_starts >= FAILED_STARTS_MAX
+            ]
             if kind is MemberConfig and self._folders.layout.is_changing and len(lost) < len(children):
                 continue  # during a layout change, the lost members may not be voters
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
@@ -213,14 +219,14 @@ class FolderMonitor:
     def _findings(self) -> list[FolderFinding]:
         folders = self._folders
         needed = {
-            str(outer_folder(one.path))
+            str(enclosing_minio_folder(one.path))
             for one in self._needed_failed_folders
             if one.failure and len(folders.folders) > 1
         }
         found = [replace(one, remedy=_KEEP_DRIVE_REMEDY) if one.folder in needed else one for one in folders.findings()]
         found += self._failed_replacements.values()
         for one in filter(self._is_being_rebuilt, folders.folders):
-            path, nodes = str(outer_folder(one.path)), self._node_names_in(one)
+            path, nodes = str(enclosing_minio_folder(one.path)), self._node_names_in(one)
             found.append(
                 FolderFinding("degraded", f"the server is rebuilding the data on {path}", (), nodes, "", path, True)
             )
@@ -228,7 +234,7 @@ class FolderMonitor:
             return found
         layout = folders.layout
         if layout.leaving:
-            text = f"the server is taking out {outer_folder(Path(layout.retired[-1]))}"
+            text = f"the server is taking out {enclosing_minio_folder(Path(layout.retired[-1]))}"
         else:
             text = f"the server is growing to {plural(folders.drive_count + len(folders.new_folders), 'drive')}"
         if self._reshape_error:
@@ -247,7 +253,10 @@ class FolderMonitor:
         held = folder.contents(self._folders.config).nodes
         return any(
             now < self._rebuilding_until.get(one.name, 0.0)
-            or (now >= self._next_attempt_at.get(one.name, 0.0) and (_has_given_up(one) or one.name not in held))
+            or (
+                now >= self._next_attempt_at.get(one.name, 0.0)
+                and (_has_failed_permanently(one) or one.name not in held)
+            )
             for one in children
         )
 
@@ -346,7 +355,7 @@ class FolderMonitor:
             self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
         self._supervisor.changed.set()
 
-    def _nodes_to_check(self) -> list[Child]:
+    def _nodes_to_check(self) -> list[SupervisedNode]:
         """Return the nodes on working drives that have exited and are not restarted, or that have not been checked
         since their process started."""
         return [
@@ -357,12 +366,12 @@ class FolderMonitor:
             and not child.paused
             and child.name not in self._folders.layout.leaving
             and (
-                _has_given_up(child)
+                _has_failed_permanently(child)
                 or (child.was_ready and self._healthy_processes.get(child.name) is not child.process)
             )
         ]
 
-    async def _check_and_replace_nodes(self, suspects: list[Child], facts: dict[str, Any]) -> bool:
+    async def _check_and_replace_nodes(self, suspects: list[SupervisedNode], facts: dict[str, Any]) -> bool:
         """Check the `suspects` against the cluster status, and replace the first node that needs it. Returns whether
         one did."""
         nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
@@ -371,7 +380,7 @@ class FolderMonitor:
             node = nodes.get(child.name)
             if node is None or node["host"] not in hosts:  # the node was removed, or has moved to another host
                 self._next_attempt_at[child.name] = trio.current_time() + REPLACEMENT_PERIOD_S
-            elif _has_given_up(child) or self._has_unfinished_replacement(child, node):
+            elif _has_failed_permanently(child) or self._has_unfinished_replacement(child, node):
                 await self._replace_node(child)
                 return True  # stop here, because the replacement has made the status stale
             elif node["up"]:
@@ -380,7 +389,7 @@ class FolderMonitor:
                     self._supervisor.changed.set()
         return False
 
-    def _has_unfinished_replacement(self, child: Child, node: dict[str, Any]) -> bool:
+    def _has_unfinished_replacement(self, child: SupervisedNode, node: dict[str, Any]) -> bool:
         """Return whether a running node still needs to be replaced.
 
         That is the case if its last replacement was interrupted, or if its old drive is mounted again.
@@ -388,9 +397,9 @@ class FolderMonitor:
         folder = self._folders.folder_of(child.name)
         return node.get("state") == "new_disk" or bool(folder and child.name in folder.scan.replacing)
 
-    async def _replace_node(self, child: Child) -> None:
+    async def _replace_node(self, child: SupervisedNode) -> None:
         name, folder = child.name, self._folders.folder_of(child.name)
-        path = outer_folder(folder.path) if folder else ""
+        path = enclosing_minio_folder(folder.path) if folder else ""
         self._rebuilding_until[name] = math.inf
         self._supervisor.changed.set()
         try:
@@ -413,9 +422,9 @@ class FolderMonitor:
         self._supervisor.changed.set()
 
 
-def _has_given_up(child: Child) -> bool:
+def _has_failed_permanently(child: SupervisedNode) -> bool:
     return child.given_up is not None and not child.start_requested.is_set()
 
 
-def _has_exited(child: Child) -> bool:
+def _has_exited(child: SupervisedNode) -> bool:
     return not child.paused and child.process is not None and child.process.returncode is not None

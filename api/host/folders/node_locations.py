@@ -17,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.config import MISSING_FOLDER, ChunkdConfig, MemberConfig
-from cluster.local.takeover import outer_folder
+from cluster.local.takeover import enclosing_minio_folder
 
 type Server = MemberConfig | ChunkdConfig
 
@@ -117,8 +117,10 @@ def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequen
     """
     if (mount := mounts[folder]) is None:
         return False
-    parent = outer_folder(folder).parent
-    beside = [one for path, one in mounts.items() if one and path != folder and outer_folder(path).parent == parent]
+    parent = enclosing_minio_folder(folder).parent
+    beside = [
+        one for path, one in mounts.items() if one and path != folder and enclosing_minio_folder(path).parent == parent
+    ]
     if beside:
         return all(map(mount.is_mounted_like, beside))
     return any(one is not None and mount.is_mounted_like(one) for one in map(mounts.get, used))

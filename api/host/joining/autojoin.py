@@ -47,13 +47,13 @@ from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_own_hostname, is_this_host
 from cluster.local.listed_hosts import AUTOJOIN_FILE, export_hosts_variable, read_hosts
 from cluster.local.restored import JOINING_FILE
-from cluster.local.supervisor import live_config, supervisor_pid
+from cluster.local.supervisor import load_supervisor_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
-from cluster.local.waiting import marked_as_waiting
+from cluster.local.waiting import mark_folder_as_waiting_for_hosts
 from cluster.ports import join_listen
 from cluster.process import write_pid
 from cluster.tasks import open_unwrapping_nursery
-from cluster.work_folder import RUN_NAME, active_folder
+from cluster.work_folder import RUN_NAME, work_folder_if_running
 from metaraft.protocol.client import MetaClient
 
 _POLL_S = 0.1
@@ -135,7 +135,7 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     async with open_unwrapping_nursery() as nursery:
         async with open_unwrapping_nursery() as waiting, AsyncExitStack() as marked:
             if not (folder / FILE_NAME).exists():
-                port.on_reason = marked.enter_context(marked_as_waiting(folder))
+                port.on_reason = marked.enter_context(mark_folder_as_waiting_for_hosts(folder))
             waiting.start_soon(port.run, join_listen(spec.listen or ClusterOptions.listen, ClusterOptions.port))
             peers = Peers(hosts, await _find_own_name(hosts, port), secret_file)
             arrival = JoiningHost(spec, peers, port.report)
@@ -190,19 +190,21 @@ async def _find_own_name(hosts: str, port: WaitingPort) -> str:
 
 
 def _has_started(folder: Path, supervisor: trio.Process) -> bool:
-    return supervisor_pid(folder) == supervisor.pid and (active_folder(folder) / ENDPOINTS_FILE).exists()
+    return supervisor_pid(folder) == supervisor.pid and (work_folder_if_running(folder) / ENDPOINTS_FILE).exists()
 
 
 async def _apply_when_all_joined(folder: Path, peers: Peers, file: str) -> None:
     """Apply the declarations file once all hosts have joined, because an erasure coding may need their disks."""
-    config = live_config(folder)
+    config = load_supervisor_config(folder)
     async with action.connect_to_cluster(config) as (meta, nodes):
         while True:
             with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
                 current, removed = await read_known_hosts(config, meta, nodes)
                 if {*peers.names()} <= current | removed:
                     with suppress_refused("NotApplied"):
-                        await run_blocking_step(apply_at_start, file, live_config(folder), read_endpoints(folder))
+                        await run_blocking_step(
+                            apply_at_start, file, load_supervisor_config(folder), read_endpoints(folder)
+                        )
                         return
                     print_message(f"{file} could not be applied; trying again in {RETRY_S_MAX:.0f} s")
                     await trio.sleep(RETRY_S_MAX)
@@ -246,7 +248,7 @@ async def _try_sync_member_files(folder: Path) -> bool:
 
     Members may have moved while this host was down or was inviting.
     """
-    config = live_config(folder)
+    config = load_supervisor_config(folder)
     async with action.connect_to_cluster(config) as (meta, _):
         with suppress(TrilithError), invitation_lock(config):  # no quorum yet, or a command is inviting
             await sync_member_files(meta, config)
@@ -259,7 +261,7 @@ async def _invite_newcomers(folder: Path, peers: Peers, newcomers: Collection[st
 
     May raise TrilithError and OSError, also inside exception groups.
     """
-    config, names, complete = live_config(folder), ", ".join(sorted(newcomers)), trio.Event()
+    config, names, complete = load_supervisor_config(folder), ", ".join(sorted(newcomers)), trio.Event()
     await run_blocking_step(require_ca_key, config)
     async with action.connect_to_cluster(config) as (meta, nodes):
         try:
@@ -274,7 +276,7 @@ async def _invite_newcomers(folder: Path, peers: Peers, newcomers: Collection[st
         async def respond(request: Request) -> Response:
             if isinstance(request, GetNewcomer | JoinCompleted):
                 return Acknowledged()
-            latest, lost = live_config(folder), None
+            latest, lost = load_supervisor_config(folder), None
             if isinstance(request, JoinRequest):
                 current, locked_out = await read_known_hosts(latest, meta, nodes)
                 if request.address not in (await peers.poll_hosts()).newcomers.keys() - locked_out:

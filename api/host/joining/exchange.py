@@ -31,7 +31,7 @@ from api.host.joining.protocol import (
     sign_request,
     verify_request,
 )
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
 from cluster.ports import resolve_listen_address
 
@@ -128,8 +128,11 @@ class InvitationServer:
         stream = trio.SSLStream(plain, self._context, server_side=True)
         try:
             await self._exchange(stream)
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
-            contain_error(error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError))
+        # `log_or_reraise_connection_error` re-raises the errors that must propagate.
+        except BaseException as error:  # noqa: BLE001
+            log_or_reraise_connection_error(
+                error, expected=(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
+            )
         finally:
             self._connections -= 1
             await trio.aclose_forcefully(stream)
@@ -160,7 +163,7 @@ class InvitationServer:
             return Failure(Unavailable("Timeout", "the metadata did not respond in time; run this again").to_wire())
 
 
-class Connection:
+class InvitationConnection:
     """A connection from a joining host to the invitation server. `address` is the joining host's local IP address."""
 
     def __init__(self, token: JoinToken, stream: Stream, nonce: bytes) -> None:
@@ -193,7 +196,7 @@ class Connection:
 
 
 @asynccontextmanager
-async def connect_to_invitation(token: JoinToken) -> AsyncGenerator[Connection]:
+async def connect_to_invitation(token: JoinToken) -> AsyncGenerator[InvitationConnection]:
     """Connect to the invitation server that a token specifies.
 
     Raises Unavailable (NoInvitation) if it cannot be reached, and Refused (OtherInvitation) if its certificate does not
@@ -216,7 +219,7 @@ async def connect_to_invitation(token: JoinToken) -> AsyncGenerator[Connection]:
             "If it is still open, check the firewall",
         ) from error
     try:
-        yield Connection(token, stream, nonce)
+        yield InvitationConnection(token, stream, nonce)
     finally:
         await trio.aclose_forcefully(stream)
 

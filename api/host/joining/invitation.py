@@ -45,7 +45,7 @@ from api.operator.admin.hosts.locations import (
 )
 from api.steward.host_sync.items import read_item
 from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
-from api.steward.host_sync.sharing import apply_shared_items, own_recipient, share_items
+from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, dump, parse_address
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -151,7 +151,7 @@ class Invitation:
             if isinstance(request, JoinCompleted):
                 self._record_joined(request.address)
                 return Acknowledged()
-            return await self._grant(request)
+            return await self._admit_host(request)
 
     def _record_joined(self, host: str) -> None:
         if host not in self._joined:
@@ -160,7 +160,7 @@ class Invitation:
         if len(self._joined) >= self._hosts:
             self.complete.set()
 
-    async def _grant(self, join: JoinRequest) -> JoinGrant:
+    async def _admit_host(self, join: JoinRequest) -> JoinGrant:
         _validate_join_request(join)
         assignment = self._assignments.get(join.address)
         if assignment is not None and (assignment.keys, len(assignment.chunkds)) != (join.keys, join.disks):
@@ -195,7 +195,7 @@ class Invitation:
             assignment = self._assign_nodes(join, members, [disk.node for disk in info.disks], returning)
             self._assignments[join.address] = assignment
             self._report(f"{join.address} is joining")
-        grant = await trio.to_thread.run_sync(self._make_grant, join, assignment, members)
+        grant = await trio.to_thread.run_sync(self._issue_certificates_and_config, join, assignment, members)
         files = await public_certificate_files(self._config, self._meta, sorted(self._assignments))
         if advice := public.name_constraint_advice(self._config.path(self._config.identity.tls), [join.address]):
             self._report(advice)
@@ -237,7 +237,7 @@ class Invitation:
     ) -> HostAssignment:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
         taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
-        taken |= {entry.key.name for entry in own_peer_check(self._config).current().entries}
+        taken |= {entry.key.name for entry in own_peer_check(self._config).current_registry().entries}
         number = next(number for number in count(1) if taken.isdisjoint(host_node_names(number)))
         free = (name for later in count(number) if (name := host_node_names(later)[0]) not in taken)
         kept = {} if self.lost else returning  # a lost host's node names are revoked, so they cannot be reused
@@ -253,7 +253,7 @@ class Invitation:
         if self.lost is not None and self.lost.members:
             return assignment(self.lost.members)
         reserved = {name: host for host, assignment in self._assignments.items() for name in assignment.members}
-        earlier = invited_members(own_peer_check(self._config).current(), members, join.address)
+        earlier = invited_members(own_peer_check(self._config).current_registry(), members, join.address)
         # First respect the member moves that earlier invitations have planned. If no member is left, ignore them,
         # because their hosts may never finish joining.
         for moving in (earlier | reserved, reserved):
@@ -271,14 +271,14 @@ class Invitation:
 
         Their number is limited by the connections that the chunk daemons accept.
         """
-        active_apis = sum(entry.key.role == "api" for entry in own_peer_check(self._config).current().active)
+        active_apis = sum(entry.key.role == "api" for entry in own_peer_check(self._config).current_registry().active)
         apis_max = max(1, self._config.limits.rpc_connections_max // _CONNECTIONS_PER_API - active_apis)
         if apis_max < join.apis:
             remedy = "raise limits.rpc_connections_max, and start that host with `trilith up --apis`"
             self._report(f"{join.address} gets {apis_max} of {join.apis} API processes; for more, {remedy}")
         return tuple(islice(additional_api_names(host_node_names(number)[1]), min(apis_max, join.apis) - 1))
 
-    def _make_grant(
+    def _issue_certificates_and_config(
         self, join: JoinRequest, assignment: HostAssignment, members: Collection[MemberLocation]
     ) -> JoinGrant:
         """Issue the certificates of a joining host, and return them with its configuration and the cluster's keys.
@@ -328,12 +328,12 @@ async def public_certificate_files(config: Config, meta: MetaClient, hosts: list
     folder, synced = config.path(config.identity.tls), await read_sync_state(config, meta)
     shared = synced.files if synced is not None and synced.files.versions else None
     if shared is not None:  # this host may not have the latest certificate yet
-        await trio.to_thread.run_sync(apply_shared_items, config, shared, own_recipient(config))
-    if public.has_public_ca(folder):
+        await trio.to_thread.run_sync(apply_shared_items, config, shared, own_decryption_key(config))
+    if public.has_own_client_facing_ca(folder):
         public.add_certificate_names(folder, hosts)
         if shared is not None:
             changes = {CERTIFICATE: read_item(config, CERTIFICATE)}
-            await share_items(config, meta, own_recipient(config), changes, shared.versions)
+            await share_items(config, meta, own_decryption_key(config), changes, shared.versions)
     return public.read_public_files(folder)
 
 

@@ -77,11 +77,17 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command, status_command, trilith_executable
 from cluster.local.public import PUBLIC_FILES
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery, write_restore_record
-from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, live_config, supervisor_pid, wait_until_stored
+from cluster.local.supervisor import (
+    RUN_NAME,
+    hold_supervisor_lock,
+    load_supervisor_config,
+    supervisor_pid,
+    wait_until_saved_to_drives,
+)
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import free_node_ports, require_reachable_name, resolve_listen_address
 from cluster.twin_files import has_format_file
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from metaraft.members.folders import read_folder_incarnation
 
 RETRY_TIMEOUT_S = 600.0
@@ -133,7 +139,7 @@ def fetch_and_write_host_files(
     state = _read_state(folder)
     if state is None or state.grant is None:
         state = _prepare_join(token, folder, state, disks, discard_newer=discard_newer)
-        state = _request_grant(token, folder, state, listen, zone, apis or default_api_count())
+        state = _request_certificates_and_config(token, folder, state, listen, zone, apis or default_api_count())
     elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
@@ -159,10 +165,12 @@ def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bo
         _retry_transient(partial(_move_member, folder, member, TcpAddress(state.address, port)))
     if added := state.grant.new_member:
         print_message(f"adding the metadata member {added}")
-        _retry_transient(lambda: add_member(live_config(folder), added, str(TcpAddress(state.address, state.ports[1]))))
+        _retry_transient(
+            lambda: add_member(load_supervisor_config(folder), added, str(TcpAddress(state.address, state.ports[1])))
+        )
     for chunkd in state.grant.removed:
         _remove_lost_disk(folder, chunkd)
-    config = live_config(folder)
+    config = load_supervisor_config(folder)
     members = _read_members(config)
     update_members_in_config(config, members)
     record_automatic_api_count(config, None if apis else default_api_count())
@@ -212,9 +220,9 @@ def _delete_state(folder: Path) -> None:
 
     Raises Unavailable (NotStored) if the drive does not store them.
     """
-    wait_until_stored(live := active_folder(folder))
+    wait_until_saved_to_drives(live := work_folder_if_running(folder))
     (live / JOINING_FILE).unlink(missing_ok=True)
-    wait_until_stored(live)
+    wait_until_saved_to_drives(live)
 
 
 def _prepare_join(
@@ -252,7 +260,7 @@ def _prepare_join(
     return state
 
 
-def has_stored_grant(folder: Path) -> bool:
+def has_stored_join_response(folder: Path) -> bool:
     """Return whether an interrupted join has stored the certificates and configuration from the inviting host, so that
     it can continue without the invitation."""
     return (state := _read_state(folder)) is not None and state.grant is not None
@@ -264,7 +272,7 @@ def _save_state(folder: Path, state: JoinState) -> JoinState:
     return state
 
 
-def _request_grant(
+def _request_certificates_and_config(
     token: JoinToken, folder: Path, state: JoinState, listen: str | None, zone: str | None, apis: int
 ) -> JoinState:
     """Request the certificates and configuration (the grant) from the inviting host, and save them in the join state.
@@ -340,7 +348,7 @@ def _write_files(folder: Path, state: JoinState, grant: JoinGrant) -> None:
 
 
 def _add_disks(folder: Path, state: JoinState, grant: JoinGrant) -> None:
-    cluster_id = live_config(folder).cluster_id
+    cluster_id = load_supervisor_config(folder).cluster_id
     names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[BASE_PORT_COUNT:])
     for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
         print_message(f"adding its disk, {name}")
@@ -350,7 +358,7 @@ def _add_disks(folder: Path, state: JoinState, grant: JoinGrant) -> None:
 
 
 def _add_disk(folder: Path, new: NewDiskOptions) -> None:
-    _retry_transient(lambda: add_daemon(live_config(folder), new, is_admitted=True))
+    _retry_transient(lambda: add_daemon(load_supervisor_config(folder), new, is_admitted=True))
 
 
 def _start_supervisor(folder: Path) -> None:
@@ -369,7 +377,7 @@ def _remove_lost_disk(folder: Path, chunkd: str) -> None:
     """Remove a disk of the lost host from the cluster, unless the disk has the last replica of a chunk."""
     print_message(f"removing {chunkd} of the lost host")
     try:
-        _retry_transient(lambda: change_disk(live_config(folder), chunkd, DiskRemoval()))
+        _retry_transient(lambda: change_disk(load_supervisor_config(folder), chunkd, DiskRemoval()))
     except Refused as error:
         print_message(f"{chunkd} stays part of the cluster: {error.message}")
 
@@ -380,7 +388,7 @@ def _read_members(config: Config) -> list[MemberLocation]:
 
 def _move_member(folder: Path, name: str, new_address: TcpAddress) -> None:
     """Move a member to this host, unless the member has moved to another host meanwhile."""
-    config = live_config(folder)
+    config = load_supervisor_config(folder)
     node = config.node_named(name)
     assert isinstance(node, MemberConfig)
     if not config.path(f"{node.directory}.replacing").exists():
@@ -391,7 +399,7 @@ def _move_member(folder: Path, name: str, new_address: TcpAddress) -> None:
         if str(member.address) != node.listen:
             print_message(f"{name} has moved to {member.address} meanwhile, and stays there")
             return
-    replace_member(live_config(folder), name, str(new_address))
+    replace_member(load_supervisor_config(folder), name, str(new_address))
 
 
 def _retry_transient(step: Callable[[], object]) -> None:

@@ -16,7 +16,7 @@ import trio
 
 from api.client.terminal import print_error, print_result
 from api.host.first_start import create_cluster, is_external_address
-from api.host.joining.join import complete_join, fetch_and_write_host_files, has_stored_grant
+from api.host.joining.join import complete_join, fetch_and_write_host_files, has_stored_join_response
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, reason_to_wait
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
@@ -39,7 +39,7 @@ class JoiningHost:
         self._folder = spec.folder
         self._peers = peers
         self._report = report
-        self._is_joining = has_stored_grant(spec.folder)
+        self._is_joining = has_stored_join_response(spec.folder)
         self._is_creating = False
         self._inviter = peers.names()[0]
 
@@ -57,8 +57,8 @@ class JoiningHost:
         Raises Refused if the cluster cannot be created.
         """
         for attempt in count(1):
-            if not has_stored_grant(self._folder):
-                if not (inviting := await self._wait_for_turn()):
+            if not has_stored_join_response(self._folder):
+                if not (inviting := await self._wait_until_allowed_to_join()):
                     self._is_creating = True
                     (self._folder / JOINING_FILE).unlink(missing_ok=True)
                     made = await run_blocking_step(create_cluster, self._spec_for_new_cluster())
@@ -97,7 +97,7 @@ class JoiningHost:
         self._is_joining = False
         await trio.sleep(_BACKOFF.delay_after(attempt))
 
-    async def _wait_for_turn(self) -> list[str]:
+    async def _wait_until_allowed_to_join(self) -> list[str]:
         """Wait until no other new host is joining, and return the hosts that invite this host. An empty list means that
         this host creates the cluster."""
         while True:
@@ -133,7 +133,7 @@ class JoiningHost:
 def has_no_cluster_data(folder: Path, disks: tuple[str, ...]) -> bool:
     """Return whether a host has no data of any cluster. The leftovers of an interrupted cluster creation do not
     count."""
-    if (folder / FILE_NAME).exists() or has_stored_grant(folder) or any(folder.glob(f"{SET_ASIDE_PREFIX}-*")):
+    if (folder / FILE_NAME).exists() or has_stored_join_response(folder) or any(folder.glob(f"{SET_ASIDE_PREFIX}-*")):
         return False
     has_data = any(map(has_format_file, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
     return not has_data or (folder / DRAFT_NAME).exists()

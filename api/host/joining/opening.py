@@ -23,9 +23,9 @@ from api.operator.admin.hosts.locations import publish_addresses
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, parse_address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
-from cluster.local.address import address_advice
-from cluster.local.hosts import is_open_to_hosts, local_nodes_only, own_host_address
-from cluster.local.public import PublicAccess, provide_certificate, validate_public_access
+from cluster.local.address import address_change_advice
+from cluster.local.hosts import is_reachable_by_other_hosts, local_nodes_only, own_host_address
+from cluster.local.public import PublicAccess, install_or_issue_certificate, validate_public_access
 from cluster.local.sections import set_dial_addresses
 from cluster.local.server_layout import COPIES
 from cluster.local.settings import change_settings
@@ -61,11 +61,11 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
             f"other hosts reach this one at {current}, not at {host}; use `trilith up --address` to change the address",
         )
     if not current:
-        if is_open_to_hosts(config):
+        if is_reachable_by_other_hosts(config):
             raise Refused(
                 "BadAddress",
                 "the cluster is open to other hosts already, and "
-                + (address_advice(config) or "no member or disk has an address of this host"),
+                + (address_change_advice(config) or "no member or disk has an address of this host"),
             )
         if host is None:
             raise single_machine_error()
@@ -76,9 +76,9 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
     for node in opened:
         _wait_listening(config, node)
     if members := [node for node in opened if isinstance(node, MemberConfig)]:
-        run_with_members(config, lambda operator: _publish_members(operator, members))
+        run_with_members(config, lambda operator: _publish_member_addresses(operator, members))
     if opened:
-        run_with_admin(config, _publish_disks, quiet=True)
+        run_with_admin(config, _publish_disk_addresses, quiet=True)
     return config
 
 
@@ -138,7 +138,7 @@ def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
             return
 
 
-async def _publish_members(operator: MembershipClient, members: list[MemberConfig]) -> None:
+async def _publish_member_addresses(operator: MembershipClient, members: list[MemberConfig]) -> None:
     assignments = (await operator.wait_for_leader()).in_force.assignments
     for node in members:
         assigned = assignments.get(node.slot)
@@ -149,7 +149,7 @@ async def _publish_members(operator: MembershipClient, members: list[MemberConfi
             await commit_member_address(operator, node.slot, node.dial)
 
 
-async def _publish_disks(admin: Admin) -> None:
+async def _publish_disk_addresses(admin: Admin) -> None:
     await publish_addresses(admin.meta.client, admin.config, await admin.read_space())
 
 
@@ -202,7 +202,7 @@ def open_to_clients(config: Config, access: PublicAccess) -> Config:
         raise Refused(
             "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"
         )
-    provide_certificate(config.path(config.identity.tls), access, [host])
+    install_or_issue_certificate(config.path(config.identity.tls), access, [host])
     if warning:
         print_message(warning)
     return change_settings(config, {"s3.public_url": access.url, **https_settings(config, host)}, write=True)

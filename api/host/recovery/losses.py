@@ -18,12 +18,12 @@ from chunkd.store.contents import list_replicas
 from cluster.config import Config
 from cluster.errors import Corrupt
 from cluster.local.hints import trilith_executable
-from cluster.local.setup import unpack_setup
+from cluster.local.setup import decode_host_config_backup
 from metaraft.protocol.model import Disk
 from metaraft.protocol.originals import version_id
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.newest import rebuild_from_sources
-from metaraft.recovery.salvage.findings import DENY_ALL_POLICY_NAME, BlockedFinding, HostContext, LossFinding
+from metaraft.recovery.salvage.findings import DENY_ALL_POLICY_NAME, BlockedFinding, LossFinding, RecoveryHostInfo
 from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
 from metaraft.recovery.sources import MetadataSource
@@ -35,7 +35,7 @@ _LINES_PER_KIND_MAX = 10
 
 
 @dataclass
-class Losses:
+class SalvageLosses:
     """What was lost, or blocked as a precaution, when damaged metadata was salvaged: the number of cases of each kind,
     and the first report `lines`."""
 
@@ -45,12 +45,12 @@ class Losses:
 
 def rebuild_newest_state(
     found: SurvivingFiles, sources: Sequence[MetadataSource], setup: bytes, root: str, file: Path
-) -> Losses:
+) -> SalvageLosses:
     """Rebuild the newest metadata state into a backup file, and write `LOSSES_FILE` beside it if rows were lost.
 
     `root` is the name of the root user, if it is known. The errors of `salvage` propagate.
     """
-    losses, intact_position, listing = Losses(), None, file.with_name(LOSSES_FILE)
+    losses, intact_position, listing = SalvageLosses(), None, file.with_name(LOSSES_FILE)
     with suppress(Corrupt):
         manifest = rebuild_from_sources(sources, setup, file)
         intact_position = LogPosition(manifest.term, manifest.index)
@@ -62,14 +62,14 @@ def rebuild_newest_state(
             kind, line = (
                 ("lost", _describe_lost(one))
                 if isinstance(one, LossFinding)
-                else (one.kind, _describe_closed(one, found.folder, root))
+                else (one.kind, _describe_blocked_access(one, found.folder, root))
             )
             target.write(f"{escape_for_terminal(line)}\n")
             losses.counts[kind] += 1
             if losses.counts[kind] <= _LINES_PER_KIND_MAX:
                 losses.lines.append(escape_for_terminal(line))
 
-        old = unpack_setup(setup)
+        old = decode_host_config_backup(setup)
         config = old.config if old and old.config.cluster_id == sources[0].cluster_id else None
         salvage(sources, setup, file, _salvage_context(found, config, root), report, beyond=intact_position)
     if not losses.counts:
@@ -77,7 +77,7 @@ def rebuild_newest_state(
     return losses
 
 
-def _salvage_context(found: SurvivingFiles, config: Config | None, root: str) -> HostContext:
+def _salvage_context(found: SurvivingFiles, config: Config | None, root: str) -> RecoveryHostInfo:
     def all_replicas() -> Iterator[tuple[bytes, bytes]]:
         for folder, disk in found.disks.items():
             with suppress(OSError):  # the object count treats the unread chunks as missing
@@ -91,7 +91,7 @@ def _salvage_context(found: SurvivingFiles, config: Config | None, root: str) ->
         name_zone_weight = (node.name, node.zone, node.weight) if node else (name, name, 100)
         disks.append(Disk(bytes.fromhex(disk.disk_id), *name_zone_weight))
     copies, level = (config.copies, config.founding_level) if config else (min(3, len(disks) or 1), 0)
-    return HostContext(root or LOST_AND_FOUND_OWNER, copies, level, tuple(disks), all_replicas, int(time.time()))
+    return RecoveryHostInfo(root or LOST_AND_FOUND_OWNER, copies, level, tuple(disks), all_replicas, int(time.time()))
 
 
 def _describe_lost(one: LossFinding) -> str:
@@ -102,7 +102,7 @@ def _describe_lost(one: LossFinding) -> str:
     return f"{'lost' if one.is_certain else 'lost, if there were others'}: {one.what}{in_bucket}{limits}"
 
 
-def _describe_closed(one: BlockedFinding, folder: Path, root: str) -> str:
+def _describe_blocked_access(one: BlockedFinding, folder: Path, root: str) -> str:
     if one.kind == "copy":
         version = version_id(one.revision, null=False, stored_id="")
         command = _format_command(folder, "cp", f"s3://{one.name}", f"s3://{one.previous}", "--version-id", version)

@@ -158,7 +158,9 @@ def _record_missing_chunks(rows: Reader, disks: Mapping[str, Path], env: lmdb.En
 
 def _packed_or_trashed_replicas(folder: layout.Layout) -> Iterator[tuple[State, ChunkName]]:
     """Yield the replicas that a disk stores in packs or in its trash. Replicas that cannot be read count as missing."""
-    for name in filter(None, (layout.parse_flat_file_name(file.name) for file in folder.trash.glob("*/*"))):
+    for name in filter(
+        None, (layout.parse_trash_or_quarantine_file_name(file.name) for file in folder.trash.glob("*/*"))
+    ):
         yield "trashed", name
     with suppress(OSError):
         for pack in pack_ids(Disk(), folder):

@@ -24,10 +24,10 @@ from cluster.local.create import ClusterOptions
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
 from cluster.local.restored import SET_ASIDE_PREFIX, find_restore_record
-from cluster.local.setup import Setup
+from cluster.local.setup import HostConfigBackup
 from cluster.ports import is_loopback, parse_listen
 from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata
-from metaraft.raft.history import find_minority_copies
+from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.raft.membership import RESIZE_LEVEL, is_command_batch
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.newest import no_metadata_error
@@ -89,7 +89,7 @@ def _exclude_forks(sources: list[MetadataSource]) -> list[MetadataSource]:
 
     Raft terms and timestamps are ignored, because a fork may have the higher term and the later time.
     """
-    forks, is_decided = find_minority_copies(sources, MetadataSource.has_forked_from)
+    forks, is_decided = find_copies_with_minority_history(sources, MetadataSource.has_forked_from)
     if not is_decided:
         ends = "; ".join(
             f"{one.path} ends at {time.strftime(_TIME_FORMAT, time.gmtime(one.time_ms / 1000))}" for one in forks
@@ -147,7 +147,7 @@ def server_folder_arguments(found: SurvivingFiles) -> tuple[str, ...]:
     )
 
 
-def choose_setup(found: SurvivingFiles, cluster_id: str) -> tuple[bytes, Setup | None]:
+def choose_saved_host_config(found: SurvivingFiles, cluster_id: str) -> tuple[bytes, HostConfigBackup | None]:
     """Return the newest saved configuration of this host, or else of any host, both packed and unpacked."""
     setups = [*found.saved_setups(cluster_id)]
     own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
@@ -188,7 +188,9 @@ def require_recovery_needed(voters: Voters, found: SurvivingFiles, host: str, *,
         )
 
 
-def shape_like_old_host(setup: Setup | None, voters: Voters | None, level: int, address: str | None) -> ClusterOptions:
+def options_like_old_host(
+    setup: HostConfigBackup | None, voters: Voters | None, level: int, address: str | None
+) -> ClusterOptions:
     """Return a layout of processes and ports like the one that this host had. `address` replaces its previous address.
 
     If other hosts had members, the new cluster starts with one member, and gets the others as hosts join.

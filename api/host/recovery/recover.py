@@ -26,16 +26,16 @@ from api.host.backup.opening import (
 from api.host.backup.verify_metadata import BackupContents, check_named_keys, verify_backup
 from api.host.owner import prepare_folder
 from api.host.recovery import steps
-from api.host.recovery.losses import LOSSES_FILE, Losses, rebuild_newest_state
+from api.host.recovery.losses import LOSSES_FILE, SalvageLosses, rebuild_newest_state
 from api.host.recovery.object_counts import ObjectCounts, count_readable_objects
 from api.host.recovery.plan import (
     choose_key_file,
     choose_member_dirs,
-    choose_setup,
+    choose_saved_host_config,
     choose_sources,
+    options_like_old_host,
     require_recovery_needed,
     server_folder_arguments,
-    shape_like_old_host,
 )
 from api.host.recovery.quorum import Voters, find_voters
 from api.host.recovery.surviving_files import (
@@ -56,10 +56,10 @@ from cluster.local.hosts import is_this_host
 from cluster.local.owner import act_as_owner, refuse_root_owned_files
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERY_FOLDER, OldDisk, RestoreRecord, SnapshotInfo
 from cluster.local.services import refuse_outside_sandbox
-from cluster.local.setup import Secrets, Setup
+from cluster.local.setup import HostConfigBackup, Secrets
 from cluster.local.sudo import readable_input_path, require_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
-from cluster.local.takeover import refuse_interrupted_takeover_data
+from cluster.local.takeover import refuse_partial_minio_import
 from cluster.ports import require_reachable_name
 from metaraft.raft.membership import RESIZE_LEVEL
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
@@ -116,14 +116,14 @@ class RecoveryFindings:
     state: BackupContents
     disks: dict[str, Path]
     census: ObjectCounts
-    setup: Setup | None
+    setup: HostConfigBackup | None
     secrets: Secrets | None
     voters: Voters | None
     shape: ClusterOptions
     key_file: Path | None
     has_root: bool
     backup: str | None
-    losses: Losses
+    losses: SalvageLosses
     server: ServerArguments | None
     rolls_back_to_backup: bool = False
 
@@ -316,9 +316,9 @@ def _examine_surviving_files(
         print_message("looking for the metadata")
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
         sources = choose_sources(found, options.owner)
-        packed, setup = choose_setup(found, sources[0].cluster_id)
+        packed, setup = choose_saved_host_config(found, sources[0].cluster_id)
         if setup is None:
-            refuse_interrupted_takeover_data(found.folder)
+            refuse_partial_minio_import(found.folder)
         voters = _find_verified_voters(found, sources, setup) if setup else None
         if setup and voters:
             require_recovery_needed(voters, found, setup.host, force=options.force or options.owner is not None)
@@ -331,7 +331,7 @@ def _examine_surviving_files(
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
         print_message("comparing the metadata with the disks")
         census = count_readable_objects(file, disks, chunk_ids, work / "census")
-    shape = _with_ports(shape_like_old_host(setup, voters, state.snapshot.level, options.address), options)
+    shape = _with_ports(options_like_old_host(setup, voters, state.snapshot.level, options.address), options)
     volumes = server_folder_arguments(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
     shape = dataclasses.replace(shape, member_dir=choose_member_dirs(found, members), is_server=bool(volumes))
@@ -346,7 +346,7 @@ def _examine_surviving_files(
     return dataclasses.replace(findings, rolls_back_to_backup=options.rolls_back_to_backup)
 
 
-def _find_verified_voters(found: SurvivingFiles, sources: Iterable[MetadataSource], setup: Setup) -> Voters:
+def _find_verified_voters(found: SurvivingFiles, sources: Iterable[MetadataSource], setup: HostConfigBackup) -> Voters:
     """Return the state of the voting members, after verifying the members on which the old cluster's quorum depends.
 
     A member counts as intact only after all its rows have been read.

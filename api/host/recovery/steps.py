@@ -35,7 +35,7 @@ from cluster.local.restored import (
     write_disk_section,
 )
 from cluster.local.sections import Document, edit_config
-from cluster.local.setup import Setup, unpack_setup
+from cluster.local.setup import HostConfigBackup, decode_host_config_backup
 from cluster.ports import join_listen, parse_listen
 from metaraft.backup.backup_file import read_setup
 
@@ -100,7 +100,7 @@ def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
         (folder / JOINING_FILE).unlink(missing_ok=True)
         set_files_aside(folder, Path(plan.aside), map(Path, plan.members))
         _write_plan(folder, replace(plan, is_set_aside=True))
-    setup = unpack_setup(read_setup(work / METADATA_FILE))
+    setup = decode_host_config_backup(read_setup(work / METADATA_FILE))
     if not (folder / FILE_NAME).exists():
         # The CA of an interrupted attempt is for another cluster id.
         shutil.rmtree(folder / _DEFAULT_IDENTITY.tls, ignore_errors=True)
@@ -150,7 +150,7 @@ def _write_plan(folder: Path, plan: RecoveryPlan) -> None:
     write_file(folder / RECOVERY_FOLDER / PLAN_FILE, msgspec.json.encode(plan), 0o600)
 
 
-def _restore_tls_settings(folder: Path, setup: Setup) -> None:
+def _restore_tls_settings(folder: Path, setup: HostConfigBackup) -> None:
     """Enable HTTPS again with the old certificate, if the old API processes had `tls_cert` and its files still
     exist."""
     old = next((one for one in setup.config.api if one.name in setup.nodes and one.tls_cert), None)

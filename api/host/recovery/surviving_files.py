@@ -17,10 +17,10 @@ from cluster.host_files import COPY_FILE, HOST_FILES, TOP_LEVEL_FILES
 from cluster.local.endpoints import ENDPOINTS_FILE
 from cluster.local.hosts import has_server_folder_moved, refuse_copied_folder
 from cluster.local.restored import SET_ASIDE_PREFIX
-from cluster.local.setup import Setup, pack_setup, unpack_setup
+from cluster.local.setup import HostConfigBackup, decode_host_config_backup, encode_host_config_backup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
 from cluster.twin_files import disks_below
-from cluster.work_folder import active_folder, is_supervised
+from cluster.work_folder import is_supervised, work_folder_if_running
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, move_folder_aside
 from metaraft.mirror.reader import find_mirrors
@@ -53,14 +53,14 @@ class SurvivingFiles:
         """The folders of the old members, except those that an earlier recovery or replacement has retired."""
         return [one.path for one in self.sources if one.kind == "member" and "retired-" not in one.path.name]
 
-    def saved_setups(self, cluster_id: str) -> Iterator[tuple[bytes, Setup]]:
+    def saved_setups(self, cluster_id: str) -> Iterator[tuple[bytes, HostConfigBackup]]:
         """Yield the saved configurations of a cluster's hosts, both packed and unpacked, the newest first."""
         newest_first = sorted(self.sources, key=lambda one: (not one.is_fork, one.end), reverse=True)
         packed = [
-            *([pack_setup(self.config)] if self.config else []),
+            *([encode_host_config_backup(self.config)] if self.config else []),
             *(one.read_packed_setup() for one in newest_first),
         ]
-        found = [(one, setup) for one in packed if (setup := unpack_setup(one))]
+        found = [(one, setup) for one in packed if (setup := decode_host_config_backup(one))]
         # Sort configurations with an unfinished takeover last: a drive that missed the end of the takeover must not
         # cause a second import.
         yield from sorted(
@@ -184,7 +184,7 @@ def find_old_config_files(folder: Path, cluster_id: str) -> list[Path]:
     """
     with suppress(Refused):
         config = load(folder / FILE_NAME)
-        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(active_folder(folder))
+        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(work_folder_if_running(folder))
         if config.cluster_id == cluster_id and config.is_server and is_emptied:
             patterns = (*(f"{name}*" for name in TOP_LEVEL_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
             found = sorted({path for pattern in (*patterns, "chunk-*") for path in folder.glob(pattern)})

@@ -87,7 +87,7 @@ def compare_key_versions(
     if kind == "plain":
         pairs = pair_with_copies(source, target, compare_versions(source, target, copied, versioned=versioned))
     else:
-        pairs = _pair_ordered_copies(wanted, target, copied, can_insert=kind == "minio")
+        pairs = _pair_versions_with_copies(wanted, target, copied, can_insert=kind == "minio")
     originals, copies = {version for version, _ in pairs}, {copy for _, copy in pairs}
     missing = {version: identity for version, identity in wanted.items() if version not in originals}
     needed = {identity.version_id: identity for identity in missing.values()}
@@ -120,7 +120,7 @@ def _assign_copy_identities(source: Versions, kind: TargetKind, *, versioned: bo
     return found
 
 
-def _pair_ordered_copies(
+def _pair_versions_with_copies(
     wanted: Mapping[Version, CopyIdentity], target: Versions, copied: Mapping[str, str], *, can_insert: bool
 ) -> list[tuple[Version, Version]]:
     """Pair versions with their existing copies, stopping at the first copy that is out of order. `can_insert` means

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from api.core.access.external import is_stand_in
+from api.core.access.external import is_external_iam_name
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, POLICY_NAME
 from api.core.access.policies.minio import ROOT_KEYS_PATH, Json, as_list, has_deny
 from api.migration.exporting.policies import (
@@ -28,7 +28,7 @@ from api.migration.exporting.policies import (
     translate_denials_for_user,
     translate_identity_policy,
 )
-from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.minio.users.export import ExportedGroup, ExportedKey, ExportedUser, IamExport
 from api.operator.declarations.export import export
 from api.operator.declarations.permissions import policy_from_permissions
@@ -52,7 +52,7 @@ class ClusterIdentities(NamedTuple):
 
     declaration: Declaration
     restricted_keys: frozenset[str]
-    losses: TakeoverLosses
+    losses: ItemsNotTakenOver
 
 
 async def read_identities(site: TargetCluster) -> ClusterIdentities:
@@ -68,7 +68,7 @@ async def read_identities(site: TargetCluster) -> ClusterIdentities:
         restricted |= {one.name for one in page.keys if one.key and ANY_KEY_USER not in one.key.users}
         after, more = page.keys[-1].name if page.keys else "", page.more
     declaration = (await export(site, with_secrets=True)).declaration
-    return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakeoverLosses.load(site.config))
+    return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), ItemsNotTakenOver.load(site.config))
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +133,7 @@ class _IdentityPlanner:
 
     def _is_exported(self, kind: str, name: str, table: GroupTable) -> bool:
         why = ""
-        if is_stand_in(name):
+        if is_external_iam_name(name):
             why = "it represents an external user or group from LDAP or OpenID Connect"
         elif "/" in name or (isinstance(table, UserTable) and table.account not in (None, "", name)):
             why = "it belongs to another user's account, and MinIO has only one account"
@@ -214,7 +214,7 @@ class _IdentityPlanner:
         # Deny everything to the members of a disabled group, because old MinIO releases would only ignore the group.
         if any(DISABLED_GROUP in (group.inline or {}) for group in groups):
             return Translation([*DENY_ALL])
-        if any(map(is_stand_in, user.groups or ())):
+        if any(map(is_external_iam_name, user.groups or ())):
             return Translation(
                 [*DENY_ALL], ["all permissions are left out, because the user is in a group that is not exported"]
             )

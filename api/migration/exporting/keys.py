@@ -6,11 +6,11 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import lock_from_headers, put_document, strengthen_lock, tagging_document
+from api.client.s3_writes import lock_from_headers, put_object_subresource, strengthen_lock, tagging_document
 from api.migration.exporting.difference import CopyIdentity, KeyDifference, compare_key_versions
 from api.migration.exporting.encryption import TargetEncryption
 from api.migration.exporting.stores import VERSION_ID_HEADER, TargetKind, reword_for_export
-from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.exporting.transfer import ExportTransfer
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id, source_record_id
 from api.migration.importing.attempts import retry_key_operation
@@ -47,7 +47,7 @@ _LOCAL_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
 
 
 @dataclass(frozen=True, slots=True)
-class KeySender:
+class ObjectKeyExporter:
     """Applies an export's changes to the keys of one bucket. Thread-safe.
 
     The methods report errors that affect a single key, and raise errors that would affect other keys too.
@@ -66,16 +66,16 @@ class KeySender:
     has_lock: bool
     has_acls: bool
     deletes: bool
-    losses: TakeoverLosses
+    losses: ItemsNotTakenOver
 
     def send(self, key: str, listed: KeyDifference, stores: WorkerClients) -> None:
         """Send the missing versions of a key, oldest first. If a version fails, the newer versions are not sent."""
 
         def attempt(is_repeated: bool) -> None:
-            difference = self._compare_again(key, stores) if is_repeated else listed
+            difference = self._relist_and_compare_key(key, stores) if is_repeated else listed
             for version, identity in difference.missing.items():
                 if (before := difference.replaced.get(identity.version_id)) is not None:
-                    self._free_version_id(version, identity, before, stores)
+                    self._delete_to_reuse_version_id(version, identity, before, stores)
                 self._send_version(version, identity, stores)
 
         self._run_with_retries(key, stores, attempt)
@@ -123,9 +123,9 @@ class KeySender:
                 other = fetch_tags_if_different(source, target, self.bucket, version, copy, versioned=self.versioned)
             if other is not None:
                 query = {"tagging": ""} | (which if self.versioned else {})
-                put_document(target, path, query, tagging_document(other), _NO_EVENT_HEADERS[self.kind])
+                put_object_subresource(target, path, query, tagging_document(other), _NO_EVENT_HEADERS[self.kind])
             if (self.has_lock and self._update_lock(version, copy, stores)) or other is not None:
-                self.report.add_retagged()
+                self.report.count_updated_tags_or_lock()
 
         self._run_with_retries(copy.key, stores, attempt, "cannot update its tags or object lock: ")
 
@@ -143,7 +143,7 @@ class KeySender:
             path,
             which,
             current,
-            Lock(wanted.retention, wanted.hold or _default_hold_action(self.deletes)),
+            Lock(wanted.retention, wanted.hold or _legal_hold_fallback_value(self.deletes)),
             quiet,
         )
         current = fetch_active_lock(target, self.bucket, copy)
@@ -155,7 +155,7 @@ class KeySender:
                 f"version {copy.version_id} has a stronger object lock at the target; pass --delete to weaken it",
             )
         document = write_retention(wanted.retention) if wanted.retention else xml.document("Retention", [])
-        put_document(target, path, which | {"retention": ""}, document, quiet | {BYPASS: "true"})
+        put_object_subresource(target, path, which | {"retention": ""}, document, quiet | {BYPASS: "true"})
         return True
 
     def _run_with_retries(
@@ -167,7 +167,7 @@ class KeySender:
             self.report.add_failed(f"{self.bucket}/{name}", f"{error.code}: {message_prefix}{message}")
         return error is None
 
-    def _compare_again(self, key: str, stores: WorkerClients) -> KeyDifference:
+    def _relist_and_compare_key(self, key: str, stores: WorkerClients) -> KeyDifference:
         source = list_key_versions(stores.source, self.bucket, key, list_versions_with_tags)
         listing = list_versions if self.kind == "plain" else list_versions_with_tags
         target = list_key_versions(stores.target, self.bucket, key, listing) if self.versioned else ()
@@ -175,7 +175,7 @@ class KeySender:
             source, target, self.record.get_copies(self.bucket, key), self.kind, versioned=self.versioned
         )
 
-    def _free_version_id(
+    def _delete_to_reuse_version_id(
         self, version: Version, identity: CopyIdentity, before: Version, stores: WorkerClients
     ) -> None:
         """Delete the target's version `before` so that its id can be reused, unless the write overwrites it anyway.
@@ -245,7 +245,7 @@ class KeySender:
                 "OnlyCopy", "this version is stored in a remote tier, so the takeover has not copied it to Trilith"
             )
         if lock_from_headers(shown).hold:
-            put_document(
+            put_object_subresource(
                 stores.target,
                 path,
                 which | {"legal-hold": ""},
@@ -284,7 +284,7 @@ def _minio_replication_headers(version: Version, identity: CopyIdentity, *, vers
     return headers | {"x-minio-source-etag": version.etag, "x-minio-replication-actual-object-size": str(version.size)}
 
 
-def _default_hold_action(deletes: bool) -> bool | None:
+def _legal_hold_fallback_value(deletes: bool) -> bool | None:
     """Return the `hold` value for `strengthen_lock`: False (lift the legal hold) with `deletes`, otherwise None (keep
     it)."""
     return False if deletes else None

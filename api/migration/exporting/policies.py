@@ -107,7 +107,7 @@ def translate_identity_policy(text: str, versioned: Collection[str]) -> Translat
         return Translation([*map(_exclude_admin_actions, json.loads(strip_dialect(text))["Statement"])])
     if not has_deny(document) and any(map(_grants_administration, statements)):
         return Translation([*_ADMINISTRATOR])
-    return _Translator(document, statements, versioned).run()
+    return _PolicyTranslator(document, statements, versioned).run()
 
 
 def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> Translation:
@@ -124,7 +124,7 @@ def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_bl
                 "grants to individual users are left out, because MinIO applies a bucket policy only to anonymous "
                 "requests"
             )
-    found = _Translator(document, statements, [bucket] if is_versioned else [], is_anonymous=True).run()
+    found = _PolicyTranslator(document, statements, [bucket] if is_versioned else [], is_anonymous=True).run()
     return Translation([one | {"Principal": {"AWS": ["*"]}} for one in found.statements], lost + found.lost)
 
 
@@ -139,7 +139,7 @@ def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Col
         applies = "*" in names or user in names or ("NotPrincipal" in one and not is_spared)
         if one["Effect"] == "Deny" and applies and kinds != ["Anonymous"]:
             statements.append({name: value for name, value in rest.items() if name != "Sid"})
-    return _Translator(document, statements, versioned, everything=[ARN + bucket, f"{ARN}{bucket}/*"]).run()
+    return _PolicyTranslator(document, statements, versioned, everything=[ARN + bucket, f"{ARN}{bucket}/*"]).run()
 
 
 def denies_users(text: str, bucket: str) -> bool:
@@ -191,7 +191,7 @@ def _matched_actions(statement: Json) -> set[str]:
     return matched if "Action" in statement else ACTIONS.keys() - matched
 
 
-def _actions_denied_via_kms(statement: Json) -> set[str]:
+def _s3_actions_blocked_by_kms_deny(statement: Json) -> set[str]:
     """Return the S3 actions that a statement prevents indirectly, by denying KMS actions.
 
     For example, a client that may not call `kms:Decrypt` cannot read an object that is encrypted with a named key.
@@ -205,7 +205,7 @@ def _s3_resources(statement: Json) -> list[str]:
     return [one for one in found if one.startswith(ARN)]
 
 
-class _Translator:
+class _PolicyTranslator:
     """Translates the `statements` of one policy `document` for MinIO. `versioned` lists the buckets that have or had
     versioning.
 
@@ -305,7 +305,7 @@ class _Translator:
             resources = self._everything
             unknown.append("NotResource" if "NotResource" in statement else "a policy variable")
         actions = covered & _ACTIONS
-        if on_keys := _actions_denied_via_kms(statement) - actions:
+        if on_keys := _s3_actions_blocked_by_kms_deny(statement) - actions:
             lose(
                 f"{_summarize_actions(on_keys)}: denied entirely, because MinIO cannot deny the use of a named "
                 "encryption key"

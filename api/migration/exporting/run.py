@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import s3_path
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.exporting.difference import (
@@ -22,10 +22,10 @@ from api.migration.exporting.difference import (
 )
 from api.migration.exporting.encryption import TargetEncryption
 from api.migration.exporting.identities import ClusterIdentities, plan_identities
-from api.migration.exporting.keys import KeySender
-from api.migration.exporting.settings import TargetSettings
+from api.migration.exporting.keys import ObjectKeyExporter
+from api.migration.exporting.settings import BucketSettingsExporter
 from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind, reword_for_export
-from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.exporting.users import MinioUserSync
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id
 from api.migration.importing.behaviour import drops_leading_slashes
@@ -122,7 +122,7 @@ class Export(contextlib.ExitStack):
     is not its root key, and the errors for which `is_fatal_for_import` is true.
     """
 
-    def __init__(self, cluster: Access, target: Access, options: Options) -> None:
+    def __init__(self, cluster: ConnectionSettings, target: ConnectionSettings, options: Options) -> None:
         """Connect to both stores, and open the file that records the copied versions.
 
         Raises Refused (SameStore) if the target is this cluster, Refused (ImportRunning) if another process has locked
@@ -154,13 +154,13 @@ class Export(contextlib.ExitStack):
     def plan(self) -> Plan:
         """Compare both stores and return what an export would do, without changing anything."""
         plan = Plan()
-        self._read_cluster()
+        self._read_cluster_users_and_buckets()
         if (users := self._plan_user_sync(plan.left_out, [])) is not None:
             plan.changed = [f"{kind} {name}" for kind, name in users.changed_items()]
             plan.left_out += users.lost
-            for kind, name in users.surplus_items():
+            for kind, name in users.target_only_items():
                 plan.surplus.add(f"{kind} {name}", "not in this cluster")
-        for name in self._surplus_buckets():
+        for name in self._target_only_buckets():
             with self._record_bucket_error(name, plan.failed), Inventory(self._target, name) as there:
                 plan.surplus.add(f"bucket {name}", f"with {plural(sum(len(one) for _, one in there), 'version')}")
         for name in self._bucket_names:
@@ -173,7 +173,7 @@ class Export(contextlib.ExitStack):
     def run(self, show: Callable[[str], None] | None = None, every_s: float = 60.0) -> None:
         """Run the export, and fill `report`. `show` is called with a progress line every `every_s` seconds."""
         report = self.report
-        self._read_cluster()
+        self._read_cluster_users_and_buckets()
         self._workers = Workers(self._options.jobs, self._connect_source, self._connect_target)
         with contextlib.ExitStack() as stack:
             stack.callback(self._workers.close)
@@ -186,7 +186,7 @@ class Export(contextlib.ExitStack):
                 with self._record_bucket_error(name, report.failed):
                     if get_versioning(self._target, name) is not None:
                         self._bucket_settings(name).revoke_public_access()
-            for name in self._surplus_buckets():
+            for name in self._target_only_buckets():
                 with self._record_bucket_error(name, report.failed):
                     self._remove_bucket(name)
             for name in (name for name in self._bucket_names if name not in report.failed.first):
@@ -196,7 +196,7 @@ class Export(contextlib.ExitStack):
                 self.users.create_missing()
                 report.settings += self.users.lost
 
-    def _read_cluster(self) -> None:
+    def _read_cluster_users_and_buckets(self) -> None:
         """Read this cluster's users and the names of the buckets to export.
 
         Reading the users can switch this process to the system account that owns the cluster, so the file that records
@@ -209,7 +209,7 @@ class Export(contextlib.ExitStack):
         of_all_accounts = self._identities.declaration.bucket if self._identities else ()
         self._bucket_names = self._options.buckets or sorted({*list_buckets(self._source), *of_all_accounts})
 
-    def _surplus_buckets(self) -> list[str]:
+    def _target_only_buckets(self) -> list[str]:
         """Return the buckets that exist only at the target. Each candidate is checked individually, because this
         cluster may have buckets that the access key cannot list."""
         found = []
@@ -243,8 +243,8 @@ class Export(contextlib.ExitStack):
             self._target.close()
             failed.add(name, f"{error.code}: {error.message}")
 
-    def _bucket_settings(self, name: str) -> TargetSettings:
-        return TargetSettings(
+    def _bucket_settings(self, name: str) -> BucketSettingsExporter:
+        return BucketSettingsExporter(
             self._source, self._target, self._record, name, is_minio=self._is_minio, deletes=self._options.deletes
         )
 
@@ -275,7 +275,12 @@ class Export(contextlib.ExitStack):
             copies = self._record.scan(name)
             for key, source, target in merge_listings(iter(here), iter(there or ())):
                 found = target
-                if kind == "minio" and there is not None and there.versioned and _is_unlisted(key, target, there):
+                if (
+                    kind == "minio"
+                    and there is not None
+                    and there.versioned
+                    and _is_missing_from_version_listing(key, target, there)
+                ):
                     found = self._head_unlisted_versions(name, key, source)
                 known = copies(key) if found else {}
                 yield key, compare_key_versions(source, found, known, kind or "plain", versioned=here.versioned), known
@@ -293,7 +298,7 @@ class Export(contextlib.ExitStack):
         sizes, settings = BucketPlan(name), self._bucket_settings(name)
         exists = get_versioning(self._target, name) is not None
         plan.left_out += (f"{name}: {reword_for_export(line)}" for line in settings.left_out)
-        for setting in settings.surplus_settings() if exists else ():
+        for setting in settings.target_only_settings() if exists else ():
             plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
         if exists and settings.has_lock and self._options.deletes:
             plan.surplus.add(
@@ -321,9 +326,9 @@ class Export(contextlib.ExitStack):
 
     def _make_key_sender(
         self, name: str, kind: TargetKind, *, versioned: bool, has_lock: bool, has_acls: bool
-    ) -> KeySender:
+    ) -> ObjectKeyExporter:
         known = self._identities if kind == "minio" else None
-        return KeySender(
+        return ObjectKeyExporter(
             name,
             kind,
             self._record,
@@ -333,7 +338,7 @@ class Export(contextlib.ExitStack):
             has_lock=has_lock,
             has_acls=has_acls,
             deletes=self._options.deletes,
-            losses=known.losses if known else TakeoverLosses(),
+            losses=known.losses if known else ItemsNotTakenOver(),
         )
 
     @contextlib.contextmanager
@@ -389,8 +394,8 @@ class Export(contextlib.ExitStack):
             has_lock, has_acls = settings.enable_target_lock(), has_object_acls(self._source, name)
             sender = self._make_key_sender(name, kind, versioned=here.versioned, has_lock=has_lock, has_acls=has_acls)
             if self._options.deletes or (kind == "minio" and here.versioned):
-                self._remove_surplus(here, sender)
-            self._send_missing(here, sender, settings)
+                self._remove_target_only_versions(here, sender)
+            self._send_missing_versions(here, sender, settings)
             self._switch_versioning(name, state)
         foreign_key = self._count_after_export(name, kind)
         lines = [*settings.copy(name, lambda: foreign_key), *settings.finish_pass()]
@@ -400,7 +405,7 @@ class Export(contextlib.ExitStack):
         if state and get_versioning(self._target, name) != state:
             set_versioning(self._target, name, state)
 
-    def _remove_surplus(self, here: Inventory, sender: KeySender) -> None:
+    def _remove_target_only_versions(self, here: Inventory, sender: ObjectKeyExporter) -> None:
         """Remove the versions that exist only at the target, if the export deletes.
 
         Newer MinIO releases delete a delete marker with the id `null` only while versioning is suspended. So this step
@@ -417,7 +422,9 @@ class Export(contextlib.ExitStack):
                 if copies:
                     self._workers.submit(partial(sender.remove, copies))
 
-    def _send_missing(self, here: Inventory, sender: KeySender, settings: TargetSettings) -> None:
+    def _send_missing_versions(
+        self, here: Inventory, sender: ObjectKeyExporter, settings: BucketSettingsExporter
+    ) -> None:
         name, report = here.bucket, self.report
         drops_slashes = cache(partial(drops_leading_slashes, self._target, name))
 
@@ -475,5 +482,5 @@ class Export(contextlib.ExitStack):
         return foreign_key
 
 
-def _is_unlisted(key: str, listed: Versions, inventory: Inventory) -> bool:
+def _is_missing_from_version_listing(key: str, listed: Versions, inventory: Inventory) -> bool:
     return listed[0].version_id == UNLISTED_VERSION_ID if listed else inventory.is_hidden(key)

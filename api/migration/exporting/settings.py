@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from typing import override
 
 from api.client.s3 import S3Client, guess_root_element, s3_path
-from api.client.s3_writes import put_document, why_original_headers_unsupported
+from api.client.s3_writes import put_object_subresource, why_original_headers_unsupported
 from api.core.access.policies.minio import as_list
 from api.migration.exporting.encryption import key_name_from_arn
 from api.migration.exporting.policies import (
@@ -45,7 +45,7 @@ _LIFECYCLE_RESTRICTIONS = ("Prefix", "Key", "ObjectSizeGreaterThan", "ObjectSize
 """The elements that restrict a lifecycle rule. If the target drops one of them, the rule deletes more."""
 
 
-class TargetSettings(SettingsCopier):
+class BucketSettingsExporter(SettingsCopier):
     """Exports the settings of one bucket. With `deletes`, it also removes the target's settings that this cluster does
     not have."""
 
@@ -76,7 +76,7 @@ class TargetSettings(SettingsCopier):
         self.left_out = self._wanted.left_out
         """A report line for each setting, or part of a setting, that the target does not support."""
 
-    def surplus_settings(self) -> list[str]:
+    def target_only_settings(self) -> list[str]:
         """Return the S3 query parameter (such as `cors`) of each setting that exists only at the target."""
         names = (name for name in _REMOVABLE if name in _MINIO_SETTINGS or not self._is_minio)
         return [name for name in names if self._is_unset_in_cluster(name) and self._current_value(self._bucket, name)]
@@ -93,7 +93,7 @@ class TargetSettings(SettingsCopier):
             denials = [one for one in as_list(policy["Statement"]) if one["Effect"] == "Deny"]
             if not self._matches_cluster("policy") and denials != as_list(policy["Statement"]):
                 if denials:
-                    put_document(
+                    put_object_subresource(
                         self._target, path, {"policy": ""}, json.dumps(policy | {"Statement": denials}).encode()
                     )
                 else:
@@ -108,7 +108,7 @@ class TargetSettings(SettingsCopier):
             and not self._matches_cluster("lifecycle")
         ):
             self._remove("lifecycle")
-        for name in self.surplus_settings() if self._deletes else ():
+        for name in self.target_only_settings() if self._deletes else ():
             self._remove(name)
         if self._wanted.quota_bytes or self._deletes:
             self._copy_quota(bucket, self._wanted.quota_bytes)
@@ -125,7 +125,7 @@ class TargetSettings(SettingsCopier):
         """Remove the target's default retention, so that it does not apply to the copies. `copy` later sets this
         cluster's default retention."""
         if always or (self.has_lock and self.has_default_retention(self._bucket)):
-            put_document(self._target, s3_path(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
+            put_object_subresource(self._target, s3_path(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
 
     def _adapt_to_minio(self) -> None:
         documents, left_out = self._wanted.documents, self._wanted.left_out
@@ -158,7 +158,7 @@ class TargetSettings(SettingsCopier):
     def _remove(self, name: str) -> None:
         path = s3_path(self._bucket)
         if name == "notification":
-            put_document(self._target, path, {name: ""}, xml.document("NotificationConfiguration", []))
+            put_object_subresource(self._target, path, {name: ""}, xml.document("NotificationConfiguration", []))
         else:
             self._target.call("DELETE", path, query={name: ""}).body()
         self._record.set_setting(self._bucket, name, None)
@@ -203,7 +203,8 @@ class TargetSettings(SettingsCopier):
         if (why := super()._store_setting(bucket, name, document, find_non_imported_key)) or name == "policy":
             return why
         dropped = sorted(
-            _count_valued_elements(document) - _count_valued_elements(self._fetch_target_document(bucket, name))
+            _count_elements_with_values(document)
+            - _count_elements_with_values(self._fetch_target_document(bucket, name))
         )
         if name == "lifecycle" and (limits := [one for one in dropped if one in _LIFECYCLE_RESTRICTIONS]):
             self._remove(name)
@@ -253,6 +254,6 @@ def _element_texts(document: bytes, name: str) -> list[str]:
     return [node.text for node in _walk_xml_nodes(document) if node.name == name]
 
 
-def _count_valued_elements(document: bytes) -> Counter[str]:
+def _count_elements_with_values(document: bytes) -> Counter[str]:
     """Count the XML elements that have a value, by element name."""
     return Counter(node.name for node in _walk_xml_nodes(document) if node.text.strip() not in ("", "false", "NONE"))

@@ -12,7 +12,7 @@ from cluster.config import Config
 from cluster.local.takeover import REPORT_FILE
 
 
-class TakeoverLosses(NamedTuple):
+class ItemsNotTakenOver(NamedTuple):
     """The items that a takeover did not copy from MinIO.
 
     `report` has an indented line `NAME: REASON` for each item. If the report is incomplete, any version with a date up

@@ -51,7 +51,7 @@ class MinioUserSync:
         self.added = self.removed = 0
         self._failed: set[str] = set()
 
-    def surplus_items(self) -> list[tuple[str, str]]:
+    def target_only_items(self) -> list[tuple[str, str]]:
         """Return the kind and name of each item that exists only in MinIO, in an order in which they can be removed."""
         current, wanted = self._current, self._wanted
         keys = [name for name, key in current.keys.items() if not key.is_external and name not in _MINIO_INTERNAL_KEYS]
@@ -64,17 +64,17 @@ class MinioUserSync:
 
     def changed_items(self) -> list[tuple[str, str]]:
         """Return the kind and name of each item that is missing or different in MinIO."""
-        current = _comparable_states(self._current)
-        return [one for one, value in _comparable_states(self._wanted).items() if current.get(one) != value]
+        current = _comparable_iam_items(self._current)
+        return [one for one, value in _comparable_iam_items(self._wanted).items() if current.get(one) != value]
 
     def remove_outdated(self) -> None:
         """Remove from MinIO the users, groups, policies and keys that differ from the plan. For a user who exists in
         this cluster, also remove the access keys that exist only in MinIO."""
-        current, surplus = self._current, self.surplus_items()
+        current, surplus = self._current, self.target_only_items()
         gone = [
             (kind, name) for kind, name in surplus if kind == "key" and current.keys[name].parent in self._wanted.users
         ]
-        existing = _comparable_states(current)
+        existing = _comparable_iam_items(current)
         changed = [one for one in self.changed_items() if one in existing and one[0] != "policy"]
         removed = {*gone, *changed, *(surplus if self._deletes else ())}
         for kind, name in sorted(removed, key=lambda one: (("key", "user", "group", "policy").index(one[0]), one)):
@@ -121,7 +121,7 @@ class MinioUserSync:
                 self._add_key(name, wanted.keys[name])
         for name in users:
             with self._record_refusal(f"user {name}"):
-                self._require_created(
+                self._require_dependencies_created(
                     f"group {group}" for group, one in wanted.groups.items() if name in (one.members or ())
                 )
                 if f"user {name}" not in self._failed:
@@ -144,7 +144,7 @@ class MinioUserSync:
             self._failed.add(what)
             self.lost.append(f"{what}: {message_prefix}{server_reason_of(error)}")
 
-    def _require_created(self, needed: Iterable[str]) -> None:
+    def _require_dependencies_created(self, needed: Iterable[str]) -> None:
         if lacking := next((what for what in needed if what in self._failed), None):
             raise Refused(
                 "Incomplete", f"it was not activated, because the {lacking} could not be created at the target"
@@ -167,7 +167,7 @@ class MinioUserSync:
 
     def _configure_group(self, name: str, *, is_new: bool) -> None:
         group = self._wanted.groups[name]
-        self._require_created(f"policy {policy}" for policy in self._wanted.group_policies.get(name, ()))
+        self._require_dependencies_created(f"policy {policy}" for policy in self._wanted.group_policies.get(name, ()))
         self._update_group(
             name, [one for one in group.members or () if f"user {one}" not in self._failed], removes=False
         )
@@ -180,7 +180,7 @@ class MinioUserSync:
         self._target.call_admin("PUT add-user", {"secretKey": secret, "status": status}, accessKey=name)
 
     def _attach_policies(self, name: str, policies: tuple[str, ...], *, is_group: bool) -> None:
-        self._require_created(f"policy {policy}" for policy in policies)
+        self._require_dependencies_created(f"policy {policy}" for policy in policies)
         if policies:
             holder = {"userOrGroup": name, "isGroup": str(is_group).lower()}
             self._target.call_admin("PUT set-user-or-group-policy", policyName=",".join(policies), **holder)
@@ -197,13 +197,13 @@ class MinioUserSync:
     def _set_key_secret_and_status(self, name: str, key: ExportedKey) -> None:
         """Set the real secret and status of an access key. The request repeats the key's policy, because some MinIO
         releases would otherwise drop it."""
-        self._require_created([f"user {key.parent}"])
+        self._require_dependencies_created([f"user {key.parent}"])
         change: dict[str, object] = {"newSecretKey": key.secret, "newStatus": key.status}
         change |= {"newPolicy": key.session_policy} if key.session_policy else {}
         self._target.call_admin("POST update-service-account", change, accessKey=name)
 
 
-def _comparable_states(state: IamExport) -> dict[tuple[str, str], object]:
+def _comparable_iam_items(state: IamExport) -> dict[tuple[str, str], object]:
     """Return a comparable value for each policy, group, user and key, indexed by kind and name. The value covers
     everything that affects permissions."""
     policies = {name: normalize_policy(document) for name, document in state.policies.items()}

@@ -98,7 +98,7 @@ def compare_versions(
             and wanted is not None
             and known is None
             and wanted not in exactly_copied
-            and _is_unrecorded_copy(wanted, version, versioned=versioned)
+            and _is_copy_missing_from_record(wanted, version, versioned=versioned)
         ):
             found.append((record_id, source_record_id(wanted)))
             matched += 1
@@ -140,7 +140,7 @@ def _has_same_content(source: Version | None, target: Version) -> bool:
     )
 
 
-def _is_unrecorded_copy(source: Version, target: Version, *, versioned: bool) -> bool:
+def _is_copy_missing_from_record(source: Version, target: Version, *, versioned: bool) -> bool:
     if not _has_same_content(source, target):
         return False
     return versioned or source.modified_s <= target.modified_s - _UNRECORDED_COPY_MARGIN_S

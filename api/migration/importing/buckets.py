@@ -35,7 +35,7 @@ from api.migration.importing.report import NAMES_MAX, ObjectCounts, Report
 from api.migration.importing.settings import SettingsCopier, get_versioning
 from api.migration.importing.source import is_from_source
 from api.migration.importing.source_settings import has_object_acls
-from api.migration.importing.tally import KeyTally
+from api.migration.importing.tally import PerKeyCountStore
 from api.migration.importing.workers import Workers
 from cluster.errors import Corrupt, Refused, TrilithError
 
@@ -149,7 +149,7 @@ class Import:
     record: ImportRecord
     report: Report
     _: KW_ONLY
-    tally: KeyTally | None = None
+    tally: PerKeyCountStore | None = None
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
@@ -234,7 +234,7 @@ class Import:
                 retains_by_default=has_lock and self._settings.has_default_retention(name),
                 keeps_originals=not obstacle,
                 versioned_here=bool(kept),
-                mark_unresolved=partial(self._mark_unresolved, name),
+                mark_unresolved=partial(self._mark_key_failed_or_conflicting, name),
             )
 
         def before_change(difference: VersionDifference) -> None:
@@ -274,7 +274,9 @@ class Import:
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
         count, is_changed, checks_permissions = ObjectCounts(), False, not findings.notes
         batches = SmallObjectBatcher(lambda versions: self.workers.submit_large(partial(copier().copy_batch, versions)))
-        for each in self._iterate_in_move_batches(inventory, self._compare_with_cluster(inventory, tags=True), batches):
+        for each in self._yield_keys_and_remove_copied_batches(
+            inventory, self._compare_with_cluster(inventory, tags=True), batches
+        ):
             key, there, here, difference, _ = each
             if checks_permissions and (sample := next((one for one in there if not one.marker), None)) is not None:
                 findings.notes.extend(describe_unreadable_metadata(self.source, name, sample, has_lock=has_lock))
@@ -290,7 +292,7 @@ class Import:
                     f"{name}/{key}",
                     "this cluster does not accept keys with a leading slash while the setting s3.like_minio is on",
                 )
-                self._mark_unresolved(name, key)
+                self._mark_key_failed_or_conflicting(name, key)
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)
                 is_changed = True
@@ -300,7 +302,7 @@ class Import:
                 submit = self.workers.submit_large if is_large else self.workers.submit
                 submit(partial(copier().copy, key, there, here))
             elif difference.stale:
-                self._mark_unresolved(name, key)
+                self._mark_key_failed_or_conflicting(name, key)
         batches.flush()
         self.workers.wait()
         altered = total.altered + count.altered
@@ -312,7 +314,7 @@ class Import:
             )
         report.count.add(total)
 
-    def _iterate_in_move_batches(
+    def _yield_keys_and_remove_copied_batches(
         self, inventory: Inventory, found: Iterator[KeyComparison], batches: SmallObjectBatcher
     ) -> Iterator[KeyComparison]:
         """Yield the keys to copy. With a `SourceRemover`, pause after each batch until its copies are stored, and then
@@ -324,15 +326,15 @@ class Import:
         for each in (each for each in found if each.source):
             more = len(each.source), sum(version.size for version in each.source)
             if waiting and not self.mover.batch_fits(versions + more[0], size + more[1]):
-                self._finish_move_batch(self.mover, inventory, waiting, after, batches)
+                self._remove_copied_batch_from_source(self.mover, inventory, waiting, after, batches)
                 waiting, versions, size, after = [], 0, 0, waiting[-1][0]
             waiting.append((each.key, each.source))
             versions, size = versions + more[0], size + more[1]
             yield each
         if waiting:
-            self._finish_move_batch(self.mover, inventory, waiting, after, batches)
+            self._remove_copied_batch_from_source(self.mover, inventory, waiting, after, batches)
 
-    def _finish_move_batch(
+    def _remove_copied_batch_from_source(
         self,
         mover: SourceRemover,
         inventory: Inventory,
@@ -387,7 +389,7 @@ class Import:
                 self.tally.put(name, each.key, each.counted, each.source)
             yield each
 
-    def _mark_unresolved(self, name: str, key: str) -> None:
+    def _mark_key_failed_or_conflicting(self, name: str, key: str) -> None:
         if self.mover is not None:
             self._unresolved_keys.add(key)
         if self.tally is not None:
@@ -402,7 +404,7 @@ class Import:
         for each in self._compare_with_cluster(inventory):
             count.add(each.counted)
             if each.difference.missing:
-                self._mark_unresolved(inventory.bucket, each.key)
+                self._mark_key_failed_or_conflicting(inventory.bucket, each.key)
                 name = f"{inventory.bucket}/{each.key}"
                 if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
                     report.add_failed(name, "the object is still missing in this cluster after the import")

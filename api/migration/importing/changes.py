@@ -145,7 +145,7 @@ class MinioChangeTracker:
         self._opened_s = time.time()
 
     def close(self) -> None:
-        self._record_gap("the import has closed MinIO's event streams")
+        self._record_possible_event_loss("the import has closed MinIO's event streams")
         for client in self._clients:
             client.interrupt()
 
@@ -154,10 +154,10 @@ class MinioChangeTracker:
         complete, provided that no events were lost (`gap` is empty)."""
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
         if time.time() - complete_s > _SILENCE_TIMEOUT_S:
-            self._record_gap("MinIO's event stream is silent or delayed")
+            self._record_possible_event_loss("MinIO's event stream is silent or delayed")
         # A single server's restart closes the streams anyway.
-        if len(self._started) > 1 and not self._has_same_servers():
-            self._record_gap("one of MinIO's servers is offline or has restarted")
+        if len(self._started) > 1 and not self._are_servers_up_without_restart():
+            self._record_possible_event_loss("one of MinIO's servers is offline or has restarted")
         with self._lock:
             changed, self._changed, self._count = self._changed, {}, 0
         return changed, complete_s
@@ -169,13 +169,13 @@ class MinioChangeTracker:
             servers = decode(client.call("GET", "/minio/admin/v3/info"), _Servers).servers
         return {one.endpoint: time.monotonic() - one.uptime if one.state == "online" else math.inf for one in servers}
 
-    def _has_same_servers(self) -> bool:
+    def _are_servers_up_without_restart(self) -> bool:
         with contextlib.suppress(TrilithError):
             started = self._read_server_start_times()
             return all(abs(started.get(name, math.inf) - at_s) < 3 for name, at_s in self._started.items())
         return False
 
-    def _record_gap(self, why: str) -> None:
+    def _record_possible_event_loss(self, why: str) -> None:
         self.gap = self.gap or why
 
     def _open_stream(self, target: str, on_line: Callable[[bytes], None]) -> StreamPosition:
@@ -208,12 +208,14 @@ class MinioChangeTracker:
                     on_line(line)
                     sent_ms = max(parse_iso_ms(text.decode()) or 0 for text in _TIME.findall(line))
                     if not position.record_message(sent_ms / 1000, time.time()):
-                        self._record_gap("MinIO sent events faster than the import could read them")
-        self._record_gap("MinIO's event stream has closed")
+                        self._record_possible_event_loss("MinIO sent events faster than the import could read them")
+        self._record_possible_event_loss("MinIO's event stream has closed")
 
     def _handle_trace_line(self, line: bytes) -> None:
         if _WITHOUT_EVENT.search(line):
-            self._record_gap("MinIO performed a forced deletion or a replicated write, which sends no event")
+            self._record_possible_event_loss(
+                "MinIO performed a forced deletion or a replicated write, which sends no event"
+            )
 
     def _handle_event_line(self, line: bytes) -> None:
         for event in msgspec.json.decode(line, type=_Message).records or ():

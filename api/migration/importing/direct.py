@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from http.client import HTTPMessage
 from typing import Any
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Response
 from api.client.s3 import S3Client
 from api.migration.importing.listing import DirectLister, SmallLocalContent, Version
@@ -32,7 +32,7 @@ class DirectClient(S3Client, DirectLister):
     """Whether the source interprets object keys and policies as MinIO does."""
 
     def __init__(self) -> None:
-        super().__init__(Access("", "", ""))
+        super().__init__(ConnectionSettings("", "", ""))
 
     @abstractmethod
     def call(self, method: str, path: str, **options: Any) -> Response:

@@ -190,9 +190,9 @@ class Inventory(TemporaryDatabase):
             )
             self.is_partial = True
         if self.versioned and has_pages and (not self._is_ordered or client.server.startswith("SeaweedFS")):
-            self._list_each_key(client)
+            self._list_versions_per_key(client)
         if from_minio and not self.is_empty:
-            self._add_hidden_keys(client)
+            self._add_keys_omitted_by_minio(client)
 
     def read_keys(self, client: S3Client, workers: Workers) -> None:
         """Look up the keys that were selected at construction (`only`) at the source, in parallel. Raises the errors of
@@ -224,10 +224,10 @@ class Inventory(TemporaryDatabase):
                     return (*addition.earlier, current)
         return list_key_versions(client, self.bucket, key, self._list)
 
-    def _add_hidden_keys(self, client: S3Client) -> None:
+    def _add_keys_omitted_by_minio(self, client: S3Client) -> None:
         """Add the keys that MinIO omits from its listings. If the search for them fails, add a line to `notes`."""
         try:
-            for prefix in self._hidden_key_search_prefixes():
+            for prefix in self._prefixes_to_search_for_omitted_keys():
                 stored = fetch_keys_on_drives(client, self.bucket, prefix)
                 if not stored and any(one.key != prefix for one in self._list(client, self.bucket, prefix)):
                     raise Corrupt(
@@ -258,7 +258,7 @@ class Inventory(TemporaryDatabase):
 
         return not is_listed(key) and any(is_listed(key[:at]) for at, letter in enumerate(key) if letter == "/")
 
-    def _hidden_key_search_prefixes(self) -> Iterator[str]:
+    def _prefixes_to_search_for_omitted_keys(self) -> Iterator[str]:
         """Yield prefixes that together cover all keys that MinIO may omit from its listings. Each prefix matches at
         most `KEYS_PER_CALL_MAX` listed keys."""
         query = "SELECT key FROM keys WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
@@ -274,7 +274,7 @@ class Inventory(TemporaryDatabase):
                 start = f"{key}\1" if key == prefix else max(f"{key}\1", f"{key[: len(prefix) + 1]}\U0010ffff")
             waiting += (each for each in longer if not each.endswith("//"))
 
-    def _list_each_key(self, client: S3Client) -> None:
+    def _list_versions_per_key(self, client: S3Client) -> None:
         """List the versions of each known key with a separate request.
 
         A store that does not list in key order skips versions between two pages, but includes them in the listing of a

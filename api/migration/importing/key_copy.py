@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import put_document, strengthen_lock, tagging_document
+from api.client.s3_writes import put_object_subresource, strengthen_lock, tagging_document
 from api.migration.importing.alignment import (
     VersionDifference,
     compare_versions,
@@ -86,7 +86,7 @@ class KeyCopier:
                 self._add_conflict(key, reason)
                 return
             stale = self._store_missing_versions(difference, here, copies, stores)
-            self._handle_stale_copies(
+            self._delete_or_count_outdated_copies(
                 key, replace(difference, stale=stale), {each.version_id for each in there}, copies, stores
             )
             if is_unlisted and there and not list_key_versions(stores.source, bucket, key):
@@ -154,9 +154,11 @@ class KeyCopier:
             if not self.updates:
                 return "different tags or a different object lock at the source; pass --tags to copy them"
             if other is not None:
-                put_document(target, path, which | {"tagging": ""}, tagging_document(other), self._no_event_header)
+                put_object_subresource(
+                    target, path, which | {"tagging": ""}, tagging_document(other), self._no_event_header
+                )
             if strengthen_lock(target, path, which, current, wanted, self._no_event_header) or other is not None:
-                self.report.add_retagged()
+                self.report.count_updated_tags_or_lock()
             if wanted == current or wanted == fetch_active_lock(target, bucket, copy):
                 return ""
             return "a weaker lock at the source; an import never lifts a legal hold or shortens a retention"
@@ -164,7 +166,7 @@ class KeyCopier:
         def attempt(_: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # the version was deleted after the listing
                 if what := update_and_describe_difference():
-                    self.report.add_unequal()
+                    self.report.count_differing_tags_or_lock()
                     self._add_conflict(copy.key, f"version {copy.version_id} has {what}")
 
         self._run_with_retries(
@@ -289,7 +291,7 @@ class KeyCopier:
                 if not (isinstance(source, DirectClient) and source.try_other_shards(bucket, version)):
                     raise
 
-    def _handle_stale_copies(
+    def _delete_or_count_outdated_copies(
         self,
         key: str,
         difference: VersionDifference,
@@ -313,7 +315,7 @@ class KeyCopier:
                 continue  # keep the entry in the import record; the new copy may share it
             if not self.deletes:
                 if not is_replaced:
-                    self.report.add_outdated()
+                    self.report.count_kept_copy_of_deleted_object()
                 continue
             if not is_replaced:
                 try:

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator, Mapping
 
 from api.client.http import Response, http_status_of
-from api.client.s3 import S3Client, forwarded_header, s3_path
+from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
 from api.client.s3_writes import lock_from_headers, tagging_header, unexpired_lock
 from api.migration.importing.listing import NULL, Version, encode_tags
 from api.migration.importing.source_settings import read_acl
@@ -34,7 +34,9 @@ def build_copy_headers(
     """
     given = {name.lower(): value for name, value in response.headers.items() if name.lower() != SNOWBALL}
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
-    headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
+    headers = dict(
+        encode_header_for_forwarding(name, given[name]) for name in given if name in names or name.startswith(METADATA)
+    )
     headers |= _encryption_headers(given)
     if given.get(STORAGE_CLASS, STANDARD) != STANDARD:
         headers[STORAGE_CLASS] = given[STORAGE_CLASS]

@@ -143,12 +143,12 @@ class Report:
             self.copied_bytes += size
             self.read_twice += read_twice
 
-    def add_retagged(self) -> None:
+    def count_updated_tags_or_lock(self) -> None:
         """Count an existing copy whose tags or object lock were updated to match its source."""
         with self._lock:
             self.retagged += 1
 
-    def add_unequal(self) -> None:
+    def count_differing_tags_or_lock(self) -> None:
         """Count an existing copy whose tags or object lock still differ from its source."""
         with self._lock:
             self.unequal += 1
@@ -158,7 +158,7 @@ class Report:
         with self._lock:
             self.deleted += 1
 
-    def add_outdated(self) -> None:
+    def count_kept_copy_of_deleted_object(self) -> None:
         """Count a copy that is kept although the source has deleted its original."""
         with self._lock:
             self.outdated += 1

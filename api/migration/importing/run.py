@@ -11,7 +11,7 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client
@@ -24,7 +24,7 @@ from api.migration.importing.report import Report, ReportedItems, SourceTotals, 
 from api.migration.importing.settings import SettingsCopier, describe_unsupported_settings, get_versioning
 from api.migration.importing.source import SourceStore
 from api.migration.importing.source_settings import read_settings
-from api.migration.importing.tally import KeyTally
+from api.migration.importing.tally import PerKeyCountStore
 from api.migration.importing.workers import Workers
 from api.operator.schema import RoomFacts
 from api.protocols.rest.schema import BucketEntry, QuotaList
@@ -129,7 +129,7 @@ class Plan:
 
 
 def plan_import(
-    source: SourceStore, access: Access | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
+    source: SourceStore, access: ConnectionSettings | None, buckets: Sequence[str] = (), options: Options = _DEFAULTS
 ) -> Plan:
     """Plan the import of `buckets`, by default of all. Without `access`, plan for a cluster that does not exist yet.
 
@@ -151,7 +151,7 @@ def plan_import(
 
 def run_import(
     source: SourceStore,
-    access: Access,
+    access: ConnectionSettings,
     buckets: Sequence[str] = (),
     options: Options = _DEFAULTS,
     report: Report | None = None,
@@ -171,7 +171,7 @@ def run_import(
 @contextlib.contextmanager
 def open_import(
     source: SourceStore,
-    access: Access,
+    access: ConnectionSettings,
     buckets: Sequence[str],
     options: Options,
     report: Report,
@@ -195,7 +195,7 @@ def open_import(
             workers,
             record,
             report,
-            tally=stack.enter_context(KeyTally()) if options.follows else None,
+            tally=stack.enter_context(PerKeyCountStore()) if options.follows else None,
             deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
@@ -278,7 +278,7 @@ class _ServerInfo(msgspec.Struct):
     trilith: RoomFacts | None = None
 
 
-def read_capacity(access: Access) -> RoomFacts | None:
+def read_capacity(access: ConnectionSettings) -> RoomFacts | None:
     """Return this cluster's free space, redundancy settings and feature level. Return None if the access key may not
     read the status, or if the cluster runs an earlier release."""
     try:

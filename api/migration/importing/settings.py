@@ -259,7 +259,7 @@ class SettingsCopier:
         if not self._is_replaceable(bucket, name, current):
             return _NOT_OVERWRITTEN_MESSAGE
         if _can_make_objects_public(bucket, name, document, current) and (key := find_non_imported_key()) is not None:
-            return _exposure_message(key)
+            return _public_exposure_warning(key)
         # Lifecycle rules that an import has already set are always updated, because the source may have changed them to
         # delete less.
         if name == "lifecycle" and not current and (key := find_non_imported_key()) is not None:
@@ -306,7 +306,7 @@ class SettingsCopier:
             self._target.call("DELETE", s3_path(bucket), query={name: ""}).body()
         if copied is not None:
             self._record.set_setting(bucket, name, None)
-        if not is_copy and name == "policy" and _is_public(bucket, document):
+        if not is_copy and name == "policy" and _is_policy_public(bucket, document):
             return "the source has no bucket policy, but the public policy in this cluster is kept"
         return ""
 
@@ -348,7 +348,7 @@ class SettingsCopier:
         if not self._is_replaceable(bucket, "acl", current):
             return _NOT_OVERWRITTEN_MESSAGE
         if (key := find_non_imported_key()) is not None:
-            return _exposure_message(key)
+            return _public_exposure_warning(key)
         if why := self._allow_acls(bucket, source_block):
             return why
         headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
@@ -397,7 +397,7 @@ def _describe_omitted_parts(bucket: str, found: SourceSettings) -> Iterator[str]
         yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
 
 
-def _exposure_message(key: str) -> str:
+def _public_exposure_warning(key: str) -> str:
     return (
         f"this setting could expose objects that were not imported, such as {key!r}; if they may be public, "
         "set it manually"
@@ -411,10 +411,10 @@ def _can_make_objects_public(bucket: str, name: str, document: bytes, current: s
         return not set(current.split()) <= set(normalize_setting(name, document).split())
     if name == OWNERSHIP:
         return current == SETTINGS[OWNERSHIP].default
-    return name == "policy" and _is_public(bucket, document)
+    return name == "policy" and _is_policy_public(bucket, document)
 
 
-def _is_public(bucket: str, policy: bytes) -> bool:
+def _is_policy_public(bucket: str, policy: bytes) -> bool:
     try:
         return is_public(parse_policy(policy, "bucket", bucket))
     except Refused:  # the policy is empty, or this cluster would reject it anyway

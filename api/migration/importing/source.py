@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
-from api.client.endpoint import Access, require_endpoint
+from api.client.endpoint import ConnectionSettings, require_endpoint
 from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client
 from api.protocols.s3.auth.signer import DEFAULT_REGION
@@ -48,7 +48,7 @@ class SourceClient(S3Client):
     """The value of `store` in the details of this client's errors. It shows which store caused an error."""
 
     def __init__(
-        self, access: Access, region: str = DEFAULT_REGION, places: dict[str, BucketEndpoint] | None = None
+        self, access: ConnectionSettings, region: str = DEFAULT_REGION, places: dict[str, BucketEndpoint] | None = None
     ) -> None:
         """Create a client for the source. Raises Refused (BadProxy) if the proxy in the environment is invalid."""
         super().__init__(access, region=region)

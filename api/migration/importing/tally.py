@@ -14,7 +14,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(ObjectCounts).decode
 
 
-class KeyTally(TemporaryDatabase):
+class PerKeyCountStore(TemporaryDatabase):
     """The version counts of each imported key, and the keys that the next import pass must compare again.
     Thread-safe."""
 

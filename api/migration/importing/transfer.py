@@ -35,7 +35,7 @@ from api.client.s3_writes import (
     lock_from_headers,
     md5_header,
     part_element,
-    put_document,
+    put_object_subresource,
 )
 from api.migration.importing.alignment import (
     copy_record_id,
@@ -193,7 +193,7 @@ class Transfer:
         if self._has_expired_retention:
             query = {"retention": "", "versionId": version_id_from_record_id(copied.record_id)}
             with suppress_refused("AccessDenied", "ObjectLocked", "NoSuchVersion"):
-                put_document(self.stores.target, self._path, query, b"<Retention/>", {QUIET: "true"})
+                put_object_subresource(self.stores.target, self._path, query, b"<Retention/>", {QUIET: "true"})
         return copied
 
     def _attempt_copy(self) -> CopyResult:

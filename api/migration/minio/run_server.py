@@ -34,11 +34,11 @@ from api.migration.minio.server.folders import (
     switch_to_folder_owner,
 )
 from api.migration.minio.server.steps import (
-    add_named_key,
     check_root_key_is_unique,
+    create_kms_key_like_minio,
     enable_default_encryption,
     make_buckets,
-    store_targets,
+    store_notification_targets,
 )
 from api.operator.minio.config.guards import check_parity, refuse_unsupported_protections, requested_parity
 from api.operator.minio.config.settings import SECURITY_SETTINGS, settings_from_variables
@@ -51,12 +51,12 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import Credentials, read_credentials
 from cluster.installed import reexec_process
 from cluster.local.create import DRAFT_NAME
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.takeover import find_hidden_clusters, outer_folder, refuse_minio_data
-from cluster.ports import EarlyPort, is_loopback, parse_listen
+from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, refuse_minio_data
+from cluster.ports import StartupListenSocket, is_loopback, parse_listen
 
 _DEFAULT_CONFIG = Config(format=1, cluster_id="")
 _BITNAMI_DIR = Path("/bitnami/minio")
@@ -92,23 +92,26 @@ def run_server(arguments: ServerArguments) -> None:
         _create_cluster, spec, key or settings.WELL_KNOWN_KEY, **_initial_coding_fields(parity, len(paths), spec.copies)
     )
     if for_takeover is not None:
-        _take_over(spec, given, for_takeover, certificate, create)
+        _take_over_minio_data(spec, given, for_takeover, certificate, create)
     signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
-    with closing(EarlyPort(spec.listen or "", spec.port or 0)) as early, open_folders(spec, create) as folders:
+    with (
+        closing(StartupListenSocket(spec.listen or "", spec.port or 0)) as early,
+        open_folders(spec, create) as folders,
+    ):
         config = load(folders.base / FILE_NAME)
         check_parity(min(parity, folders.drive_count // 2), config.copies, config.coded)
-        _store_drive_layout(config, folders, spec.copies)
-        config = _apply_variable_settings(config, variables, values)
+        _store_initial_drive_layout(config, folders, spec.copies)
+        config = _apply_settings_from_environment(config, variables, values)
         for line in settings.apply_root_key(config, key) if key else ():
             print_message(line)
         config = settings.store_certificate(config, certificate)
         working = [one.path for one in folders.used_folders if not one.problem]
-        if len(working) == len(paths) >= 3 and not is_open_to_hosts(config):
-            config = _separate_members(config, working)
+        if len(working) == len(paths) >= 3 and not is_reachable_by_other_hosts(config):
+            config = _move_members_to_distinct_folders(config, working)
         folders.refresh(trusts_base=True)
         empty, others = find_unmanaged_subfolders(config, working)
         for hidden in (
-            found for one in working if config.takeover for found in find_hidden_clusters(outer_folder(one))
+            found for one in working if config.takeover for found in find_hidden_clusters(enclosing_minio_folder(one))
         ):
             print_message(
                 f"warning: {hidden} contains a separate cluster, whose objects this server does not serve; "
@@ -175,12 +178,12 @@ def _find_tls_files(folder: Path | None, variables: MinioVariables) -> tuple[str
 def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     """Return the setup steps that the environment variables request, to run once the cluster is up. Raises Refused
     (BadConfig) for an invalid value."""
-    steps: list[StartupStep] = [partial(store_targets, targets_from_variables(variables))]
+    steps: list[StartupStep] = [partial(store_notification_targets, targets_from_variables(variables))]
     if master_key := variables.get_secret("KMS_SECRET_KEY") or read_docker_secret("kms_master_key"):
         name, is_named, _ = master_key.partition(":")
         if not is_named:
             raise Refused("BadConfig", "MINIO_KMS_SECRET_KEY must be a name, a colon and 32 bytes in Base64")
-        steps.append(partial(add_named_key, name))
+        steps.append(partial(create_kms_key_like_minio, name))
     if variables.get_bool("KMS_AUTO_ENCRYPTION"):
         steps.append(enable_default_encryption)
     return steps
@@ -193,7 +196,7 @@ def _initial_coding_fields(parity: int, folders: int, copies: int | None) -> dic
     return {"coded": default} if "+" in default and not copies else {}
 
 
-def _store_drive_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
+def _store_initial_drive_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
     """Store the server's drive layout if none is stored yet, and record that the user has chosen `copies`
     explicitly."""
     layout = folders.layout if folders.layout.drives else infer_layout(config, folders.drive_count)
@@ -210,7 +213,7 @@ def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None
     return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.get_secret("KMS_SECRET_KEY")})
 
 
-def _take_over(
+def _take_over_minio_data(
     spec: HostSpec,
     given: Sequence[Path],
     variables: dict[str, str],
@@ -292,7 +295,7 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
     create_cluster_in_locked_folders(stored, key, forks=True, **fields)
 
 
-def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
+def _move_members_to_distinct_folders(config: Config, folders: Sequence[Path]) -> Config:
     from api.host.member_dirs import separate_members  # imported late: a single folder never needs it
 
     try:
@@ -305,7 +308,7 @@ def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
         return config
 
 
-def _apply_variable_settings(config: Config, variables: MinioVariables, values: dict[str, Any]) -> Config:
+def _apply_settings_from_environment(config: Config, variables: MinioVariables, values: dict[str, Any]) -> Config:
     """Store the settings in `values`, which come from environment variables, unless other hosts share the settings.
 
     A variable may extend or override a setting made with `mc admin config`. The other settings made that way are
@@ -322,7 +325,7 @@ def _apply_variable_settings(config: Config, variables: MinioVariables, values: 
         unused = [name for name in unused if name in together.unused]
     if unused:
         print_message(f"these variables are not used: {', '.join(unused)}")
-    if not is_open_to_hosts(config):
+    if not is_reachable_by_other_hosts(config):
         return settings.store_settings(config, values, stored)
     wanted = change_settings(config, values, write=False)
     if differing := [name for name in values if setting_value(wanted, name) != setting_value(config, name)]:

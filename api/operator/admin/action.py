@@ -30,7 +30,8 @@ async def connect_to_cluster(config: Config) -> AsyncIterator[tuple[MetaClient, 
     """
     me = operator_identity(config)
     meta = MetaClient(config, me)
-    nodes = Nodes.of(config, me, meta, HashListCache(0))  # no hash list cache: a command reads each chunk only once
+    # No hash list cache: a command reads each chunk only once.
+    nodes = Nodes.from_config(config, me, meta, HashListCache(0))
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(nodes.run)
@@ -74,7 +75,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
             raise Refused(self.risk.refusal_code, f"{self.risk.reason}. {self.risk.advice}")
 
 
-class Observer:
+class ActionObserver:
     """Receives the output of an action while it runs. This base class discards the output and confirms every change."""
 
     def result_line(self, text: str) -> None:
@@ -90,4 +91,4 @@ class Observer:
         """Confirm an irreversible change that the action has just described. Raise Refused to prevent the change."""
 
 
-SILENT_OBSERVER = Observer()
+SILENT_OBSERVER = ActionObserver()

@@ -110,7 +110,7 @@ class AlertLedger:
         ranked = [everyone[name] for name in sorted(everyone, key=lambda name: (everyone[name].failures, name))]
         first_to_see = {key: one for one in reversed(ranked) for key in one.sees}
         self._seen_at = {
-            key: now if key in first_to_see or _may_be_hidden(one, facts) else self._seen_at.get(key, now)
+            key: now if key in first_to_see or _may_be_missing_from_status(one, facts) else self._seen_at.get(key, now)
             for key, one in announced.items()
         }
         ended = {key: one for key, one in announced.items() if now - self._seen_at[key] >= RESOLVE_DELAY_S}
@@ -150,7 +150,7 @@ class AlertLedger:
         self.own.entries = merged
 
 
-def _may_be_hidden(finding: Finding, facts: StatusFacts) -> bool:
+def _may_be_missing_from_status(finding: Finding, facts: StatusFacts) -> bool:
     """Return whether the status may omit a problem even though the problem still exists."""
     is_down = any(host.name == finding.host and host.state == "down" for host in facts.hosts)
     is_repaired = bool(finding.cause) and any(one.progress for one in facts.findings)

@@ -27,7 +27,7 @@ _ACTIONS_BY_PAGE = {
 
 
 @dataclass(frozen=True, slots=True)
-class AllowedPages:
+class ConsolePagePermissions:
     """Checks which console pages of a bucket a session may use. Requests must carry the session's `authorization`
     header."""
 

@@ -21,7 +21,7 @@ from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart
 from api.operator.console.files import file_response
 from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
-from api.operator.console.links import Links
+from api.operator.console.links import PresignedLinks
 from api.operator.console.passwords import PasswordSignIn
 from api.operator.console.relay import RELAY_PATH, relay_object
 from api.operator.console.sessions import Sessions
@@ -37,7 +37,7 @@ def is_console_path(path: bytes) -> bool:
 
 
 def console_blueprint(
-    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: Links
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: PresignedLinks
 ) -> Blueprint:
     """Return a blueprint with all routes of the console. Static pages are public, and API calls require a session."""
     blueprint = Blueprint("console", __name__)
@@ -83,7 +83,7 @@ def console_blueprint(
 
 
 def _api_blueprint(
-    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: Links
+    sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: ApiGateway, links: PresignedLinks
 ) -> Blueprint:
     """Return a blueprint with the routes under `/console/api`, which only the console's own pages may call."""
     blueprint = Blueprint("api", __name__)
@@ -133,7 +133,7 @@ def _api_blueprint(
     return blueprint
 
 
-def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: Links) -> Blueprint:
+def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: PresignedLinks) -> Blueprint:
     """Return a blueprint with the routes that require a session. Handlers find the session's credentials in `g.key`."""
     blueprint = Blueprint("gate", __name__)
 

@@ -22,7 +22,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from api.core.access.bearer import SESSION_HEADER
-from api.operator.console.allowed_pages import AllowedPages
+from api.operator.console.allowed_pages import ConsolePagePermissions
 from api.operator.console.documents import to_json, to_xml
 from api.operator.console.signing import SessionKey, sign_with_session_key
 from api.operator.console.zips.downloads import ZipDownloads
@@ -65,7 +65,7 @@ class ApiGateway:
     s3_api: Handler
     iam_api: Handler
     zips: ZipDownloads
-    offers: AllowedPages
+    offers: ConsolePagePermissions
 
     async def forward_rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """Forward a request to the REST API.

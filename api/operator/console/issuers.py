@@ -34,7 +34,7 @@ from api.operator.console.sessions import Sessions
 from api.protocols.iam.sts.web_identity import (
     FETCH_TIMEOUT_S,
     DiscoveryDocument,
-    Issuers,
+    WebIdentityVerifier,
     fetch,
     fetch_discovery_document,
     fetch_user_info,
@@ -112,7 +112,7 @@ class IssuerSignIn:
         for each in issuers:
             if each.client_id:  # one issuer may have several clients
                 self._configs[f"{each.issuer} {each.client_id}" if each.issuer in self._configs else each.issuer] = each
-        self._issuers = Issuers(issuers)
+        self._issuers = WebIdentityVerifier(issuers)
         self._roles = roles
         self._sessions = sessions
         self._sealer = sealer

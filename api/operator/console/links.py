@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.presigned import presigned_link
 from api.operator.console.relay import RELAY_PATH, SIGNED_HOST
@@ -31,7 +31,7 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     * `save_as` makes browsers download the object under this file name instead of displaying it.
     * `content_type` overrides the object's content type.
-    * `origin` is one of `Links.origins`, or '' for a link through the console's relay.
+    * `origin` is one of `PresignedLinks.origins`, or '' for a link through the console's relay.
     * `inline` makes browsers display an object that is stored as an attachment.
     """
 
@@ -46,7 +46,7 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     inline: bool = False
 
 
-class Links:
+class PresignedLinks:
     """Creates presigned links. `url` is the cluster's public URL, or empty. `ports` has the port numbers of this
     process."""
 
@@ -131,7 +131,7 @@ class Links:
             origin = self.origin(request)
         if given.method != "GET":  # the console's relay supports only GET
             origin = origin or self.origin(request)
-        access = Access(origin or relayed, key.access_key, key.secret_key)
+        access = ConnectionSettings(origin or relayed, key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)
         url = presigned_link(access, given.method, name, given.expires_s, self._now(), more=more)
         return json_response(200, {"url": url if origin else RELAY_PATH + url.removeprefix(relayed)})

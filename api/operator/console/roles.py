@@ -17,7 +17,7 @@ from api.core.access.sessions import Session, new_credentials, open_session
 from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.protocol.arns import arn_of
 from api.protocols.iam.protocol.responses import VERSIONS
-from api.protocols.iam.sts.claims import USER_INFO, missing_restricting_claims, seal_claims
+from api.protocols.iam.sts.claims import USER_INFO, missing_claims_that_could_restrict, seal_claims
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Handler, InMemoryBody, Request
 from cluster.errors import Refused, Unavailable, suppress_refused
@@ -94,11 +94,11 @@ class RoleAssumer:
         deny or restrict the user."""
         query = GetRoleIdentity(session.role_id)
         found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
-        names = missing_restricting_claims(
+        names = missing_claims_that_could_restrict(
             compile_stored_policy(found.role.trust_policy, "trust"), identity.provider, identity.claims
         )
         for policy in filter(None, (*found.policies, found.boundary)):
-            tested = missing_restricting_claims(
+            tested = missing_claims_that_could_restrict(
                 compile_stored_policy(policy.document, "identity"), identity.provider, identity.claims
             )
             names |= tested.intersection(SESSION_CLAIMS)

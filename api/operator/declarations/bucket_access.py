@@ -35,7 +35,7 @@ def _public_access_block(flags: list[PublicAccessFlag]) -> PublicAccessBlock:
     return PublicAccessBlock(*(flag in flags for flag in _FLAGS))
 
 
-def _rules_for_validation(rules: Rules, table: BucketTable) -> Rules:
+def _ignore_declared_public_block(rules: Rules, table: BucketTable) -> Rules:
     return rules if table.block_public is None else replace(rules, block=_public_access_block([]))
 
 
@@ -66,7 +66,7 @@ async def _write_acl(site: TargetCluster, name: str, table: BucketTable) -> None
         grants += (Grant(grantee, permission) for permission in permissions)
     if len(grants) > model.GRANTS_MAX:
         raise Refused("InvalidArgument", f"an ACL can have at most {model.GRANTS_MAX} grants")
-    check_acl_allowed(replace(_rules_for_validation(rules, table), ownership=ownership), tuple(grants))
+    check_acl_allowed(replace(_ignore_declared_public_block(rules, table), ownership=ownership), tuple(grants))
     await site.commit(SetBucketSetting(name, model.BUCKET_ACL, encode_setting(tuple(grants))))
     await site.commit(SetBucketSetting(name, model.BUCKET_OWNERSHIP, encode_setting(ownership)))
 
@@ -91,7 +91,7 @@ async def _write_policy(site: TargetCluster, name: str, table: BucketTable) -> N
             policy, policy_with_mode(None if policy is None else policy.text, name, table.access), name
         )
     if policy is not None and (table.policy or table.access != "private"):
-        check_policy_allowed(policy, _rules_for_validation(rules, table))
+        check_policy_allowed(policy, _ignore_declared_public_block(rules, table))
     stored = None if policy is None else encode_stored_policy(policy.text, policy.incarnations).encode()
     await site.commit(SetBucketSetting(name, model.BUCKET_POLICY, stored))
 

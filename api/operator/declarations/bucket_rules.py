@@ -23,7 +23,7 @@ from api.operator.declarations.schema import (
 )
 from api.operator.declarations.site import TargetCluster
 from api.operator.declarations.units import format_exact_size, parse_amount
-from api.steward.replication.examination import check_route
+from api.steward.replication.examination import check_target_for_rule
 from metaraft.protocol.queries.replication import GetReplication
 
 _BY_CLASS = "varies_by_storage_class"
@@ -203,7 +203,7 @@ async def _write_replication(site: TargetCluster, name: str, table: BucketTable)
     rules = msgspec.to_builtins(
         [_replication_rule_to_s3(*numbered) for numbered in enumerate(table.replication or (), 1)]
     )
-    replications = Replications(site.meta, site.buckets, partial(check_route, site.sealer))
+    replications = Replications(site.meta, site.buckets, partial(check_target_for_rule, site.sealer))
     site.warnings.extend(
         await replications.put(name, replication.parse({"Rules": rules}) if rules else None, site.new_call())
     )

@@ -12,7 +12,7 @@ from api.core.operations.settings.tags import TAGS
 from api.core.operations.settings.website import WEBSITE, Website, validate_website
 from api.operator.declarations import bucket_access, bucket_rules, inventories
 from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
-from api.operator.declarations.quotas import quota_parts
+from api.operator.declarations.quotas import quota_field_groups
 from api.operator.declarations.schema import BucketTable, Cors, Lock, SnapshotSchedule
 from api.operator.declarations.site import ROOT, TargetCluster
 from api.operator.declarations.units import format_exact_duration, parse_duration_s
@@ -262,7 +262,7 @@ _PARTS: list[FieldGroup[BucketTable]] = [
     FieldGroup(_read_versioning, _write_versioning),
     FieldGroup(_read_lock, _write_lock),
     FieldGroup(_read_history_and_snapshots, _write_history_and_snapshots),
-    *quota_parts("bucket"),
+    *quota_field_groups("bucket"),
     FieldGroup(_read_caching, _write_caching),
     FieldGroup(_read_feed, _write_feed),
     FieldGroup(_read_tags, _write_tags),

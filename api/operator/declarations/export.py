@@ -31,10 +31,10 @@ async def export(site: TargetCluster, *, with_secrets: bool = False) -> ExportRe
                 hidden = {} if with_secrets else dict.fromkeys(fields.keys() & SECRET_FIELDS, STORED)
                 tables[kind.name][name] = kind.table(**fields | hidden)
     declaration = Declaration(**tables)
-    return ExportResult(declaration, site.warnings + _prerequisite_warnings(declaration))
+    return ExportResult(declaration, site.warnings + _undeclarable_resource_warnings(declaration))
 
 
-def _prerequisite_warnings(declaration: Declaration) -> list[str]:
+def _undeclarable_resource_warnings(declaration: Declaration) -> list[str]:
     """Return a warning for each named key and storage class that the declaration uses.
 
     A file cannot declare them, because they depend on the key service or the disks of a site.

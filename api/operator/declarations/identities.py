@@ -14,7 +14,7 @@ from api.core.access.permissions import POLICY_NAME
 from api.core.operations.users import user_validation_error
 from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
 from api.operator.declarations.permissions import checked_policy_from_permissions, permissions_from_policy
-from api.operator.declarations.quotas import quota_parts
+from api.operator.declarations.quotas import quota_field_groups
 from api.operator.declarations.schema import GroupTable, PolicyTable, RoleTable, Table, UserTable
 from api.operator.declarations.site import ROOT, TargetCluster
 from api.operator.declarations.units import format_exact_duration, parse_duration_s
@@ -313,7 +313,13 @@ _PERMISSIONS = _EntityFieldGroup(_read_boundary, _write_boundary), _TAGS, *_GRAN
 them."""
 
 USERS = _define_entity_kind(
-    "user", UserTable, _create_user, _EntityFieldGroup(_read_user), *quota_parts("user"), *_PERMISSIONS, _MEMBERSHIPS
+    "user",
+    UserTable,
+    _create_user,
+    _EntityFieldGroup(_read_user),
+    *quota_field_groups("user"),
+    *_PERMISSIONS,
+    _MEMBERSHIPS,
 )
 GROUPS = _define_entity_kind("group", GroupTable, _create_group, *_GRANTS)
 ROLES = _define_entity_kind(

@@ -2,14 +2,14 @@
 
 from contextlib import suppress
 
-from api.core.access.external import is_stand_in
+from api.core.access.external import is_external_iam_name
 from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
 from api.operator.declarations.permissions import checked_policy_from_permissions, permissions_from_policy
 from api.operator.declarations.schema import KeyTable
 from api.operator.declarations.site import TargetCluster
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Corrupt, Refused
-from cluster.identity import Credentials, invalid_key
+from cluster.identity import Credentials, why_credentials_invalid
 from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.iam.queries import GetIdentity
@@ -17,7 +17,9 @@ from metaraft.protocol.iam.queries import GetIdentity
 
 async def _list_access_keys(site: TargetCluster) -> list[str]:
     """List all access keys, except those of LDAP and OpenID users, whose permissions a file cannot describe."""
-    return [key async for user, keys in site.list_users() if not is_stand_in(user.name) for key in sorted(keys)]
+    return [
+        key async for user, keys in site.list_users() if not is_external_iam_name(user.name) for key in sorted(keys)
+    ]
 
 
 async def _read_access_key(site: TargetCluster, name: str) -> AccessKey:
@@ -45,7 +47,7 @@ async def _create_access_key(site: TargetCluster, name: str, table: KeyTable) ->
 
 
 def _encrypt_secret(site: TargetCluster, name: str, table: KeyTable) -> bytes:
-    if (reason := invalid_key(Credentials(name, str(table.secret)))) is not None:
+    if (reason := why_credentials_invalid(Credentials(name, str(table.secret)))) is not None:
         raise Refused("InvalidArgument", reason)
     return site.sealer.seal(str(table.secret), name)
 

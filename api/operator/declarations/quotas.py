@@ -17,7 +17,7 @@ from metaraft.protocol.queries.quotas import GetQuotas
 from metaraft.protocol.quotas import QuotaKind
 
 
-def quota_parts(kind: QuotaKind) -> list[FieldGroup[Any]]:
+def quota_field_groups(kind: QuotaKind) -> list[FieldGroup[Any]]:
     """Return the field groups for the quota and the rate limits of a bucket or a user."""
     return [
         FieldGroup(partial(_read_quota, kind), partial(_write_quota, kind)),

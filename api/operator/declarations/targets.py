@@ -8,7 +8,7 @@ from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
 from api.operator.declarations.schema import TargetTable
 from api.operator.declarations.site import TargetCluster
 from api.operator.declarations.units import format_exact_size, parse_limit
-from api.steward.replication.examination import examine_target
+from api.steward.replication.examination import probe_target_features
 from cluster.errors import Refused
 from metaraft.protocol.queries.targets import GetTarget, ListTargets
 from metaraft.protocol.targets import ALL_ACCOUNTS
@@ -40,7 +40,7 @@ async def _create_target(site: TargetCluster, name: str, table: TargetTable) -> 
     if table.url is None:
         raise Refused("InvalidArgument", "a new target needs a url")
     new = NewTarget(name=name, blocks=bool(table.block_writes), **_target_change_fields(table))
-    await Targets(site.meta, site.sealer, examine_target).add(new, site.new_call())
+    await Targets(site.meta, site.sealer, probe_target_features).add(new, site.new_call())
 
 
 async def _read_block_writes(site: TargetCluster, name: str) -> Fields:
@@ -69,7 +69,7 @@ async def _read_target_settings(site: TargetCluster, name: str) -> Fields:
 
 
 async def _write_target_settings(site: TargetCluster, name: str, table: TargetTable) -> None:
-    await Targets(site.meta, site.sealer, examine_target).change(
+    await Targets(site.meta, site.sealer, probe_target_features).change(
         name, TargetChange(**_target_change_fields(table)), site.new_call()
     )
 

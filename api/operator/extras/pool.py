@@ -192,7 +192,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         most = 1 if public_port_error(self.workers, "object") else self._processes_max
         self._wanted = min(most, demand.processes_wanted(min(self._wanted, 1 + len(running)), cores, active))
         for _ in range(self._wanted - 1 - len(self._extras)):
-            self._maybe_start(nursery)
+            self._maybe_start_extra_process(nursery)
         for extra in running[self._wanted - 1 :]:
             self._retire(extra)
         self._accepting = [extra for extra in running[: self._wanted - 1] if extra.report and extra.silent_rounds == 1]
@@ -204,7 +204,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
             extra.surplus, extra.active, extra.empty_rounds = surplus, extra.active - surplus, 0
         self._show_in_status()
 
-    def _maybe_start(self, nursery: trio.Nursery) -> None:
+    def _maybe_start_extra_process(self, nursery: trio.Nursery) -> None:
         if trio.current_time() < self._paused_until or is_version_replaced():
             return
         if memory_budget.can_allocate(PROCESS_BYTES) and not is_memory_nearly_exhausted():
@@ -278,7 +278,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
                     async with open_unwrapping_nursery() as nursery:
                         nursery.start_soon(self._kill_if_stop_times_out, extra)
                         with suppress(trio.BrokenResourceError):
-                            await self._follow_reports(extra, link)
+                            await self._handle_reports(extra, link)
                         await child.wait()
                         nursery.cancel_scope.cancel()
             finally:
@@ -289,7 +289,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         await extra.stopping.wait()
         await cancel_after(extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0)
 
-    async def _follow_reports(self, extra: _ExtraProcess, link: Connection) -> None:
+    async def _handle_reports(self, extra: _ExtraProcess, link: Connection) -> None:
         given = self.config, self.node, self.credentials, self.cluster_key
         ports, up_s = (self.process.ports["object"], self.process.ports["operator"]), self.process.facts().up_s
         await send(link, ExtraProcessSetup(*given, ports, up_s, memory_budget.own_bytes))

@@ -16,7 +16,7 @@ import trio
 
 from api.operator.metrics.process import ProcessMetrics
 from cluster.config import Config, UnixAddress, parse_address
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import MIB
@@ -76,8 +76,9 @@ class SiblingMetrics:
         try:
             with trio.move_on_after(TIMEOUT_S), closing(await listener.authenticate(sock)) as connection:
                 await connection.send_all(_encode(self.read()))
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the errors that must propagate
-            contain_error(error, expected=(TrilithError, trio.BrokenResourceError))
+        # `log_or_reraise_connection_error` re-raises the errors that must propagate.
+        except BaseException as error:  # noqa: BLE001
+            log_or_reraise_connection_error(error, expected=(TrilithError, trio.BrokenResourceError))
 
     async def read_all(self) -> dict[str, ProcessMetrics | None]:
         """Return the metrics of all API processes by name, starting with this one. Unresponsive processes map to

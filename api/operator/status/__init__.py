@@ -1,1 +1,2 @@
-"""The cluster status. Each section has a module whose `read` function fills a `Report`; `handler` lists the modules."""
+"""The cluster status. Each section has a module whose `read` function fills a `SectionReport`; `handler` lists the
+modules."""

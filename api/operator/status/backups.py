@@ -3,7 +3,7 @@
 import time
 
 from api.operator.schema import BackupFacts, Severity
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun, BackupSchedule
@@ -52,7 +52,7 @@ _DESTINATION_METRICS: tuple[MetricDefinition[BackupFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Add the state of the backups to each destination to the status report. Below feature level 4, backups are not
     recorded."""
     found = await survey.calls.read_or_default(ListBackups(), BackupsFound())
@@ -61,7 +61,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     now_ms = found.now_ms
     if any(one.role == "leader" and one.drive_fault for one in survey.facts.members):
         now_ms = max(now_ms, int(1000 * time.time()))  # the cluster's clock stops while the metadata is read-only
-    survey.facts.backups = facts = [_backup_facts(record, now_ms) for record in found.records]
+    survey.facts.backups = facts = [_build_backup_status(record, now_ms) for record in found.records]
     report.add_metrics(_CLUSTER_METRICS, [facts])
     report.add_metrics(_DESTINATION_METRICS, facts, destination="destination")
     newest = max((one.good.revision for one in found.records if one.good is not None), default=0)
@@ -78,7 +78,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
             _report_failed_or_overdue(record, newest, found.now_ms, host, report)
 
 
-def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
+def host_with_backup(survey: StatusInputs, good: BackupRun | None) -> str | None:
     """Return the host on which to run commands for a backup, or None for any host.
 
     The backup's folder may exist only on the host that wrote it.
@@ -88,7 +88,7 @@ def host_with_backup(survey: Survey, good: BackupRun | None) -> str | None:
     )
 
 
-def _backup_facts(record: BackupRecord, now_ms: int) -> BackupFacts:
+def _build_backup_status(record: BackupRecord, now_ms: int) -> BackupFacts:
     facts = BackupFacts(record.destination, failures=record.failures)
     if (good := record.good) is not None:
         facts.age_s, facts.full = max(0, now_ms - good.began_ms) // 1000, good.full
@@ -104,7 +104,7 @@ def _backup_facts(record: BackupRecord, now_ms: int) -> BackupFacts:
 
 
 def _report_last_successful(
-    destination: str, run: BackupRun, schedule: BackupSchedule | None, host: str | None, report: Report
+    destination: str, run: BackupRun, schedule: BackupSchedule | None, host: str | None, report: SectionReport
 ) -> None:
     severity: Severity = "degraded" if schedule else "advice"
     if run.outdated_ms:
@@ -125,7 +125,9 @@ def _report_last_successful(
         report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
 
 
-def _report_failed_or_overdue(record: BackupRecord, newest: int, now_ms: int, host: str | None, report: Report) -> None:
+def _report_failed_or_overdue(
+    record: BackupRecord, newest: int, now_ms: int, host: str | None, report: SectionReport
+) -> None:
     """Report a backup that has failed or is overdue.
 
     Without a schedule, any later successful backup clears a failure, and a failure is a problem only for a destination

@@ -4,7 +4,7 @@ import time
 from collections.abc import Sequence
 
 from api.operator.schema import PastFacts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.limits import MIB
 from cluster.text import human_seconds, plural
@@ -36,11 +36,11 @@ _SNAPSHOTS: tuple[MetricDefinition[PastFacts], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report each overdue snapshot, and the totals of snapshots and histories over all buckets."""
     buckets = [one for page in await survey.calls.all_pages(ListSnapshotSummaries(0)) for one in page.pasts]
     now_ms = int(time.time() * 1000)
-    survey.facts.past = facts = snapshot_facts(buckets, now_ms)
+    survey.facts.past = facts = summarize_snapshots(buckets, now_ms)
     for one in buckets:
         if (late_s := _overdue_s(one, now_ms)) >= LATE_S:
             report.add_stalled(
@@ -53,7 +53,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_SNAPSHOTS, [facts])
 
 
-def snapshot_facts(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
+def summarize_snapshots(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
     """Return the totals of snapshots and histories over all buckets."""
     largest = max(buckets, key=lambda one: one.kept.bytes, default=None)
     latest = max(buckets, key=lambda one: _overdue_s(one, now_ms), default=None)

@@ -13,7 +13,7 @@ from textwrap import shorten
 from msgspec.structs import replace
 
 from api.operator.schema import Finding
-from api.operator.status.report import ClassifiedFinding, Survey, join_names
+from api.operator.status.report import ClassifiedFinding, StatusInputs, join_names
 
 DRIVE_LOSS_NOT_TOLERATED_YET = "The loss of a drive cannot be tolerated yet"
 
@@ -21,18 +21,18 @@ DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
 
 
-def fold_consequences(survey: Survey, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
+def fold_consequences(survey: StatusInputs, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
     """Return the status findings (reported problems), with each consequence of a failure moved into the details of the
     finding for that failure."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
     for one in [*causes]:  # a member and a disk may both report their common drive
-        if any(other is not one and _is_located_on_cause(one, other) for other in causes):
+        if any(other is not one and _is_on_affected_drive_or_host(one, other) for other in causes):
             causes.remove(one)
     failures = sum(not one.finding.progress for one in causes)
     effects: list[list[Finding]] = [[] for _ in causes]
     others = []
     for one in (one for one in noted if one not in causes):
-        cause_indexes = [number for number, cause in enumerate(causes) if _is_located_on_cause(one, cause)]
+        cause_indexes = [number for number, cause in enumerate(causes) if _is_on_affected_drive_or_host(one, cause)]
         if one.is_effect and causes and _may_be_consequence(one.finding, failures):
             cause_indexes.append(0)
         if cause_indexes and (one.finding.is_problem or one.is_effect):
@@ -56,13 +56,13 @@ def _may_be_consequence(effect: Finding, failures: int) -> bool:
     return effect.severity in ("degraded", "advice") or (failures == 1 and effect.is_problem)
 
 
-def _is_located_on_cause(one: ClassifiedFinding, cause: ClassifiedFinding) -> bool:
+def _is_on_affected_drive_or_host(one: ClassifiedFinding, cause: ClassifiedFinding) -> bool:
     assert cause.cause is not None
     return one.node in cause.cause.nodes or one.finding.host == cause.cause.host
 
 
 def _merge_into_cause(
-    survey: Survey, noted: ClassifiedFinding, effects: Sequence[Finding], *, is_blocked: bool
+    survey: StatusInputs, noted: ClassifiedFinding, effects: Sequence[Finding], *, is_blocked: bool
 ) -> Finding:
     finding, cause = noted.finding, noted.cause
     assert cause is not None
@@ -80,7 +80,7 @@ def _merge_into_cause(
     )
 
 
-def _describe_impact(survey: Survey, *, is_blocked: bool) -> str:
+def _describe_impact(survey: StatusInputs, *, is_blocked: bool) -> str:
     """Return a sentence that states whether clients are served, and whether data is at risk."""
     facts, under_replicated = survey.facts, survey.facts.under_replicated
     if survey.space is None:
@@ -96,7 +96,7 @@ def _describe_impact(survey: Survey, *, is_blocked: bool) -> str:
     return f"{service}, and no data is at risk"
 
 
-def _describe_drive_tolerance(survey: Survey) -> str:
+def _describe_drive_tolerance(survey: StatusInputs) -> str:
     """Return a sentence that states whether a server can tolerate the loss of a drive while its drives are changing.
 
     The loss is tolerated if all members vote, all disks work, and all chunks have the replicas of the final layout. The

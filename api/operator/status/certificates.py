@@ -5,11 +5,11 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from api.operator.status.report import Certificate, Report, Survey
+from api.operator.status.report import Certificate, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time
 from cluster.config import Config
-from cluster.local.public import CERTIFICATE, has_public_ca
+from cluster.local.public import CERTIFICATE, has_own_client_facing_ca
 
 WARNING_S = 14 * 86400
 """How long before a certificate expires the status starts to warn. The Prometheus alert uses the same time."""
@@ -21,7 +21,7 @@ _EXPIRY: MetricDefinition[Certificate] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the certificates that have expired or expire soon."""
     for one in {one.file: one for one in reversed(survey.certificates)}.values():  # API processes may share a file
         left_s, at_ms = one.expires_s - time.time(), int(1000 * one.expires_s)
@@ -40,7 +40,7 @@ def load_certificates(config: Config) -> list[Certificate]:
     folder = config.path(config.identity.tls)
     renewal = ["set", "CERTIFICATE", "KEY"]
     with suppress(OSError, ValueError):  # a damaged CA cannot renew the certificate
-        if has_public_ca(folder):
+        if has_own_client_facing_ca(folder):
             renewal = ["renew"]
     found = [
         *_load_certificate("public https", folder / CERTIFICATE, "certificate", *renewal),

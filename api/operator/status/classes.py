@@ -5,7 +5,7 @@ from collections.abc import Collection
 from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_coded_bytes
 from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import ClassFacts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Refused
@@ -34,7 +34,7 @@ _CLASSES: tuple[MetricDefinition[ClassFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report STANDARD and the other storage classes, and a problem for each class that lacks disks or rejects
     writes."""
     facts, statuses, others = survey.facts, survey.statuses, space.classes.values()
@@ -48,7 +48,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         max(0, total.objects - sum(one.objects for one in others)),
     )
     reserve = survey.config.limits.disk_reserve_bytes
-    facts.classes = [_class_facts(one, space, statuses, reserve) for one in (standard, *others)]
+    facts.classes = [_build_class_status(one, space, statuses, reserve) for one in (standard, *others)]
     facts.usable_bytes = facts.classes[0].usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
@@ -61,7 +61,9 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_CLASSES, facts.classes, **{"class": "name"})
 
 
-def _class_facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int) -> ClassFacts:
+def _build_class_status(
+    defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int
+) -> ClassFacts:
     scheme = defined.storage_class.scheme
     disks = {disk.disk_id: disk for disk in pool_disks(space.disks, scheme.pool)}
     shares = any(disk.pool != scheme.pool for disk in disks.values())

@@ -6,17 +6,17 @@ from itertools import islice
 import trio
 
 from api.core.data.coding.bucket_schemes import (
+    disk_bytes_per_byte,
     has_explicit_scheme,
     parse_scheme,
     schemes_in_use,
-    space_factor,
     tolerated_disk_losses,
 )
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import usable_coded_bytes
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import (
     ServerLayout,
@@ -46,7 +46,7 @@ _CODINGS: tuple[MetricDefinition[CodingFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the erasure-coded chunks that one more failure would destroy, and the schemes that lack disks."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "chunk")
@@ -83,7 +83,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.tables.append((("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in codings]))
 
 
-async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: Report) -> None:
+async def _advise_coding(survey: StatusInputs, space: SpaceInfo, drives: int, report: SectionReport) -> None:
     """Recommend the erasure coding that a new server with this number of `drives` would use.
 
     The advice is for buckets that would need less space with it, and would survive as many failures. A bucket whose
@@ -96,10 +96,10 @@ async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: 
     larger = (
         name
         for scheme, names in (await survey.read_once(read_schemes)).items()
-        if space_factor(scheme) > space_factor(coding) and tolerated_disk_losses(scheme) <= coding.m
+        if disk_bytes_per_byte(scheme) > disk_bytes_per_byte(coding) and tolerated_disk_losses(scheme) <= coding.m
         for name in names
     )
-    gain = f"would take only {space_factor(coding):.3g} times their size with erasure coding {wanted}"
+    gain = f"would take only {disk_bytes_per_byte(coding):.3g} times their size with erasure coding {wanted}"
     if names := [
         name for name in islice(larger, ADVISED_BUCKETS_MAX) if not await has_explicit_scheme(survey.calls, name)
     ]:
@@ -109,13 +109,13 @@ async def _advise_coding(survey: Survey, space: SpaceInfo, drives: int, report: 
         report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
 
-async def read_codings(survey: Survey) -> dict[ErasureCoded, list[str]]:
+async def read_codings(survey: StatusInputs) -> dict[ErasureCoded, list[str]]:
     """Return each erasure coding scheme in use with the names of its buckets, the fewest fragments first."""
     coded = {by: names for by, names in (await survey.read_once(read_schemes)).items() if isinstance(by, ErasureCoded)}
     return dict(sorted(coded.items(), key=lambda item: (item[0].disks, item[0].m)))
 
 
-async def read_schemes(survey: Survey) -> dict[Scheme, list[str]]:
+async def read_schemes(survey: StatusInputs) -> dict[Scheme, list[str]]:
     """Return each scheme in use with the names of its buckets. The result is cached (`CACHE_S_PER_BUCKET`)."""
     fresh_until, names = survey.memory.schemes
     if trio.current_time() >= fresh_until:

@@ -11,7 +11,7 @@ from api.core.data.nodes import Nodes, NodeState
 from api.core.data.space import disks_in_use, disks_missing_after_restore, host_of_disk, is_absent, was_removed
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, Report, StatusMemory, Survey, join_names
+from api.operator.status.report import Cause, SectionReport, StatusInputs, StatusPollState, join_names
 from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
 from cluster.config import MISSING_FOLDER, ChunkdConfig, Config, parse_address
@@ -103,7 +103,7 @@ _LATE: MetricDefinition[NodeStatus] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report each faulty disk, a shortage of disks for writes, the scrub, and the disk metrics."""
     facts, space, disks = survey.facts, survey.space, survey.facts.chunkds
     of_classes = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
@@ -150,7 +150,7 @@ def read(survey: Survey, report: Report) -> None:
     report_scrub(survey, report)
 
 
-def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_fail: bool) -> None:
+def _report_fault(survey: StatusInputs, disk: ChunkdFacts, report: SectionReport, *, writes_fail: bool) -> None:
     name, add = disk.name, partial(report.add, "degraded", host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
     details = (disk.reason and f": {disk.reason}") + "; its replicas are being recreated on other disks" * disk.absent
     is_only = len(survey.facts.chunkds) == 1  # with a single disk, no other replica could fill a replacement
@@ -196,7 +196,7 @@ def _report_fault(survey: Survey, disk: ChunkdFacts, report: Report, *, writes_f
             add(f"{name} is {state}{details}", passing=disk.host in survey.restarting)
 
 
-def _disks_added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -> list[str]:
+def _disks_added_since_full(survey: StatusInputs, full: ChunkdFacts, report: SectionReport) -> list[str]:
     """Return the disks that were added after the disk `full` became full, and that can accept its chunks.
 
     The list is empty once the steward has moved nothing for so long that these disks cannot be enough.
@@ -209,13 +209,13 @@ def _disks_added_since_full(survey: Survey, full: ChunkdFacts, report: Report) -
     return [] if added and report.is_stalled("relieved", full.name, moved, *added) else added
 
 
-def _failed_members(survey: Survey, disk: ChunkdFacts) -> list[str]:
+def _failed_members(survey: StatusInputs, disk: ChunkdFacts) -> list[str]:
     """Return the members on the disk's drive that also reject writes. They prevent unmounting that drive."""
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
 
 
-def _supervisor_locks_drives(survey: Survey) -> bool:
+def _supervisor_locks_drives(survey: StatusInputs) -> bool:
     """Return whether this is a `trilith server` whose supervisor holds a lock on each drive.
 
     The supervisor releases only a drive whose failure it has detected itself.
@@ -223,7 +223,7 @@ def _supervisor_locks_drives(survey: Survey) -> bool:
     return is_work_folder(survey.config.base) and len(survey.facts.hosts) == 1 and survey.config.is_server
 
 
-async def diagnose_down_disks(chunkds: list[ChunkdFacts], config: Config, memory: StatusMemory) -> None:
+async def diagnose_down_disks(chunkds: list[ChunkdFacts], config: Config, memory: StatusPollState) -> None:
     """Set the `reason` of each daemon on this host that is down because its folder is missing or unreadable."""
     down = {disk.name: disk for disk in chunkds if disk.state == "down"}
 
@@ -296,7 +296,7 @@ def list_daemons(nodes: Nodes, space: SpaceInfo | None) -> list[NodeState]:
     return sorted(found, key=lambda node: natural_sort_key(node.name))
 
 
-def chunkd_facts(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
+def build_chunkd_status(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
     """Combine a daemon's own status with what the metadata records about its disk."""
     up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
     status = node.status if up else None
@@ -362,7 +362,7 @@ def _daemon_state(node: NodeState, status: NodeStatus | None, folder: str, *, up
     )
 
 
-def report_scrub(survey: Survey, report: Report) -> None:
+def report_scrub(survey: StatusInputs, report: SectionReport) -> None:
     """Report the backlog of the current scrubs, and the disks whose scrub is late."""
     period_s = survey.config.timings.chunk_scrub_s
     if disks := [scrub_backlog(status, period_s) for status in survey.statuses]:

@@ -1,6 +1,6 @@
 """The status section for edge caches, based on their latest reports."""
 
-from api.operator.status.report import STALLED_S, Report, Survey
+from api.operator.status.report import STALLED_S, SectionReport, StatusInputs
 from api.protocols.origin.edge_status import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeFacts
@@ -27,7 +27,7 @@ _EDGES: tuple[MetricDefinition[EdgeFacts], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Add a finding for each edge that sends no reports, and report the hit rate of the other edges."""
     found = await read_edges(survey.calls)
     survey.facts.edges = edges = describe_edges(found)

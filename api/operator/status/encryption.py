@@ -8,7 +8,7 @@ from api.core.data.layout import HardwareLayout
 from api.core.kms.problems import KeyStates, expiry_warning
 from api.core.kms.registry import read_keys
 from api.operator.schema import EncryptionFacts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from cluster.volumes import volume_of
@@ -32,13 +32,16 @@ _ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the named keys, and those that this process cannot use."""
     found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]
     drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
-    drives = {*survey.memory.drives.values(), *(site.drive for site in HardwareLayout.of(space, survey.nodes).sites)}
+    drives = {
+        *survey.memory.drives.values(),
+        *(site.drive for site in HardwareLayout.from_registered_disks(space, survey.nodes).sites),
+    }
     unreadable = sum(one.unreadable_count for one in found)
     states = await survey.keys.check_keys(found)
     survey.facts.encryption = facts = EncryptionFacts(
@@ -59,7 +62,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_ENCRYPTION, [facts])
 
 
-def _report_vault(states: KeyStates, report: Report) -> None:
+def _report_vault(states: KeyStates, report: SectionReport) -> None:
     for name, expiry in states.expiries.items():
         is_near = expiry.at_s is not None and expiry.at_s < time.time() + CREDENTIAL_EXPIRY_WARNING_S
         report.add("degraded" if is_near else "advice", expiry_warning(name, expiry), "kms", "list")
@@ -67,7 +70,7 @@ def _report_vault(states: KeyStates, report: Report) -> None:
         report.add("advice", f"not checked yet: {plural(states.unprobed, 'key')} in Vault", "status")
 
 
-def _report_summary_and_advice(facts: EncryptionFacts, report: Report) -> None:
+def _report_summary_and_advice(facts: EncryptionFacts, report: SectionReport) -> None:
     if facts.keys:
         disabled = f" ({facts.disabled} disabled)" if facts.disabled else ""
         outdated = f", {facts.outdated:,} to be rewrapped" if facts.outdated else ""

@@ -2,7 +2,7 @@
 
 from api.core.feed.watch import read_feeds
 from api.operator.schema import FeedFacts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.limits import MIB
 from cluster.text import plural
@@ -26,7 +26,7 @@ _FEEDS: tuple[MetricDefinition[FeedFacts], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the size of all change feeds, and the buckets that reject writes because their feed is full."""
     feeds = await survey.read_once(all_feeds)
     survey.facts.feeds = facts = FeedFacts(
@@ -47,6 +47,6 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_FEEDS, [facts])
 
 
-async def all_feeds(survey: Survey) -> list[FeedState]:
+async def all_feeds(survey: StatusInputs) -> list[FeedState]:
     """Read all change feeds with their subscriptions."""
     return await read_feeds(survey.calls)

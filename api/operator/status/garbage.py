@@ -3,7 +3,7 @@
 import time
 
 from api.operator.schema import BacklogFacts, Severity
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds, plural
 
@@ -20,7 +20,7 @@ _OLDEST: MetricDefinition[int] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the backlog of garbage collection. Falling behind is a problem only if a disk needs the space."""
     if (state := survey.workers.garbage) is None:
         return

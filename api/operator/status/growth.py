@@ -2,7 +2,7 @@
 
 from api.operator.growth import GrowthTracker
 from api.operator.schema import GrowthFacts, StatusFacts
-from api.operator.status.report import Report
+from api.operator.status.report import SectionReport
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 
@@ -25,7 +25,7 @@ _GROWTH: tuple[MetricDefinition[GrowthFacts], ...] = (
 )
 
 
-def report_growth(growth: GrowthTracker, facts: StatusFacts, report: Report) -> None:
+def report_growth(growth: GrowthTracker, facts: StatusFacts, report: SectionReport) -> None:
     """Report the growth rate, and warn if the drives will be full soon. `facts` must already have the usable space."""
     facts.growth = found = growth.facts(_usable_free_bytes(facts))
     if found and found.full_in_s and found.full_in_s < min(WARNING_S, FORECAST_RATIO_MAX * found.measured_s):

@@ -63,7 +63,7 @@ from api.operator.status import (
 )
 from api.operator.status.causes import DRIVE_LOSS_NOT_TOLERATED_YET, fold_consequences
 from api.operator.status.growth import report_growth
-from api.operator.status.report import MetricTable, Report, StatusMemory, Survey
+from api.operator.status.report import MetricTable, SectionReport, StatusInputs, StatusPollState
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.openapi.operations import described
 from cluster.config import Config
@@ -183,7 +183,7 @@ class StatusReader:
         self._process = process
         self._keys = keys
         self._account = account
-        self._memory = StatusMemory()
+        self._memory = StatusPollState()
         self._pressure = PressureGauge()
         self._growth = GrowthTracker(config, process.name, MetaCalls(meta, config.timings))
         self._seen: dict[str, dict[Hashable, float]] = {}
@@ -214,9 +214,9 @@ class StatusReader:
 
     async def read_with_metrics(self) -> tuple[StatusFacts, list[MetricTable]]:
         """Return the status of the cluster, and its metrics. A section that could not be read has no metrics."""
-        survey = await self.survey()
-        reports = {name: Report(name, survey, self._seen.get(name)) for name in ("status", *SUBJECTS)}
-        causes = await _read_subjects(survey, reports)
+        survey = await self.collect_status_inputs()
+        reports = {name: SectionReport(name, survey, self._seen.get(name)) for name in ("status", *SUBJECTS)}
+        causes = await _read_sections(survey, reports)
         facts, overall = survey.facts, reports["status"]
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
@@ -232,7 +232,7 @@ class StatusReader:
         self._seen |= {name: report.seen for name, report in known.items()}
         self._is_timing = any(report.is_timing for report in reports.values())
         findings = fold_consequences(survey, [one for report in known.values() for one in report.classified])
-        _apply_findings(facts, findings)
+        _add_findings_and_derive_state(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]
         overall.add_metrics(_BACKLOGS, facts.backlogs, work="work")
         overall.add_state_metric(
@@ -247,15 +247,15 @@ class StatusReader:
             *(table for report in known.values() for table in report.tables),
         ]
 
-    async def survey_for_stop(self) -> Survey:
+    async def collect_for_stop_check(self) -> StatusInputs:
         """Collect the state of all nodes, and read only the status sections needed to decide whether a host can be
         stopped safely."""
-        survey = await self.survey()
-        reports = {name: Report(name, survey, None) for name in SUBJECTS}
-        survey.facts.unknown = [*await _read_subjects(survey, reports, stopping.SUBJECTS)]
+        survey = await self.collect_status_inputs()
+        reports = {name: SectionReport(name, survey, None) for name in SUBJECTS}
+        survey.facts.unknown = [*await _read_sections(survey, reports, stopping.SUBJECTS)]
         return survey
 
-    async def survey(self) -> Survey:
+    async def collect_status_inputs(self) -> StatusInputs:
         """Collect the reports of all nodes, without reading any section of the status."""
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load_certificates, config)
@@ -274,7 +274,7 @@ class StatusReader:
         statuses = [one for one in statuses if one.slot in slots]
         now_ms = max((one.state_time_ms for one in statuses), default=0)
         daemons = disks.list_daemons(nodes, space)
-        chunkds = [disks.chunkd_facts(node, space, config, now_ms) for node in daemons]
+        chunkds = [disks.build_chunkd_status(node, space, config, now_ms) for node in daemons]
         for chunkd in chunkds:
             chunkd.host = memory.hosts[chunkd.name] = chunkd.host or memory.hosts.get(chunkd.name, "")
         polled = [(chunkd, node.status.pollers) for chunkd, node in zip(chunkds, daemons, strict=True) if node.status]
@@ -291,7 +291,7 @@ class StatusReader:
             leader=None if leader is None else leader.name,
             term=max((one.term for one in statuses), default=0),
             state_time_ms=now_ms,
-            members=[members.member_facts(one, leader, meta) for one in statuses],
+            members=[members.build_member_status(one, leader, meta) for one in statuses],
             chunkds=chunkds,
             api=self._process.facts(),
             level=max((one.level for one in statuses), default=0),
@@ -302,11 +302,11 @@ class StatusReader:
             copies=config.copies,
         )
         services.infer_own_host(facts, {node.name for node in nodes.up() if node.on_this_host})
-        facts.hosts = hosts.host_facts(facts, config.home, partial(responding_capacity, nodes))
+        facts.hosts = hosts.group_nodes_by_host(facts, config.home, partial(responding_capacity, nodes))
         for host in facts.hosts:
             host.folder = config.home if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
-        return Survey(
+        return StatusInputs(
             config,
             meta,
             nodes,
@@ -327,8 +327,8 @@ class StatusReader:
         )
 
 
-async def _read_subjects(
-    survey: Survey, reports: Mapping[str, Report], of_metadata: Collection[str] = METADATA_SECTIONS
+async def _read_sections(
+    survey: StatusInputs, reports: Mapping[str, SectionReport], of_metadata: Collection[str] = METADATA_SECTIONS
 ) -> dict[str, str]:
     """Read the status sections into `reports`. Return the sections that could not be read, each with the cause."""
     for name, read_nodes in NODE_SECTIONS.items():
@@ -356,7 +356,7 @@ async def _read_subjects(
     return causes
 
 
-def _apply_findings(facts: StatusFacts, findings: list[Finding]) -> None:
+def _add_findings_and_derive_state(facts: StatusFacts, findings: list[Finding]) -> None:
     """Add the findings to `facts`, worst first, and derive the state, the reasons and the notes from them."""
     for severity in _SEVERITIES:
         for subject, some in group_by(

@@ -9,7 +9,7 @@ import trio
 from api.operator.health import CACHE_S
 from api.operator.status import stopping
 from api.operator.status.handler import StatusReader
-from api.operator.status.report import Survey
+from api.operator.status.report import StatusInputs
 from cluster.config import Config
 from cluster.local.restored import JOINING_FILE
 
@@ -28,7 +28,7 @@ class StatusHealthChecks:
         self._status = status
         self._survey_lock = trio.Lock()
         self._surveyed_at = float("-inf")
-        self._surveyed: Survey | None = None
+        self._surveyed: StatusInputs | None = None
         self._status_lock = trio.Lock()
         self._cached_problems: tuple[float, str | None] = float("-inf"), None
 
@@ -46,7 +46,7 @@ class StatusHealthChecks:
 
     async def may_stop(self) -> bool:
         """Return whether this host can be stopped without affecting clients or endangering data."""
-        survey = await self._fresh_survey()
+        survey = await self._collect_fresh_node_states()
         host = survey.facts.own_host
         return host is not None and not stopping.why_host_is_needed(survey, host)
 
@@ -63,14 +63,14 @@ class StatusHealthChecks:
             return "this host is joining the cluster"
         # On a timeout the check passes: one hanging host must not make all others unready.
         with trio.move_on_after(CAUGHT_UP_TIMEOUT_S):
-            survey = await self._fresh_survey()
+            survey = await self._collect_fresh_node_states()
             if (host := survey.facts.own_host) is None:
                 return "no disk of this host responds"
             if (reason := stopping.why_catching_up(survey, host)) and stopping.has_started_last(survey, host):
                 return reason
         return None
 
-    async def _fresh_survey(self) -> Survey:
+    async def _collect_fresh_node_states(self) -> StatusInputs:
         """Collect the state of all nodes, starting after this call, because older data may miss a host that has just
         stopped.
 
@@ -81,5 +81,5 @@ class StatusHealthChecks:
             if self._surveyed is None or self._surveyed_at <= called_at:
                 await trio.sleep_until(self._surveyed_at + CACHE_S)
                 self._surveyed, self._surveyed_at = None, trio.current_time()
-                self._surveyed = await self._status.survey_for_stop()
+                self._surveyed = await self._status.collect_for_stop_check()
             return self._surveyed

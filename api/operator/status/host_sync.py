@@ -4,7 +4,7 @@ from collections.abc import Collection
 from functools import partial
 
 from api.operator.schema import Severity
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.steward.host_sync.registration import SyncState, own_peer_check, read_sync_state
 from api.steward.host_sync.sharing import APPLIED_FILE, hosts_not_up_to_date
 from cluster.node_keys.host_keys import reload_config
@@ -14,15 +14,15 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState
 _NOT_LOCKED_OUT = "a host that was removed is not locked out"
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the synchronization between hosts, if the cluster has several hosts."""
     facts = survey.facts
-    if len(facts.hosts) > 1 or len(own_peer_check(survey.config).current().recipients) > 1:
+    if len(facts.hosts) > 1 or len(own_peer_check(survey.config).current_registry().recipients) > 1:
         names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
         report_hosts(await read_sync_state(reload_config(survey.config), survey.meta), names, report)
 
 
-def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Report) -> None:
+def report_hosts(synced: SyncState | None, nodes: Collection[str], report: SectionReport) -> None:
     """Report each host whose keys or shared files are out of date.
 
     `nodes` are the names of the cluster's processes. `synced` is None below feature level 3.

@@ -11,11 +11,11 @@ import trio
 
 from api.core.data.layout import natural_sort_key
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import STARTING_S, AddressCheck, Cause, Report, StatusMemory, Survey
+from api.operator.status.report import STARTING_S, AddressCheck, Cause, SectionReport, StatusInputs, StatusPollState
 from api.steward.host_sync.registration import own_peer_check
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import UNDECODABLE, Refused
-from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, guess_new_address, lost_address
+from cluster.local.address import ADDRESS_CHANGE_PENDING_MESSAGE, guess_new_address, missing_configured_address
 from cluster.local.hints import other_cluster_advice, replace_host_command, status_command
 from cluster.local.hosts import pending_address_change
 from cluster.local.listed_hosts import LISTED_VARIABLE, read_hosts
@@ -30,11 +30,11 @@ _NODES_START_S = 20.0
 """The time after the start of a host's API processes within which its other nodes are expected to be up."""
 
 
-async def check_own_address(config: Config, memory: StatusMemory) -> AddressCheck:
+async def check_own_address(config: Config, memory: StatusPollState) -> AddressCheck:
     """Check whether this host has lost or changed its address. Reports no problem if the check fails or times out."""
 
     def inspect_address() -> AddressCheck:
-        lost = lost_address(config)
+        lost = missing_configured_address(config)
         return AddressCheck(lost, lost and guess_new_address(lost), pending_address_change(config) is not None)
 
     with trio.move_on_after(_LOOKUP_TIMEOUT_S), suppress(OSError):
@@ -42,7 +42,7 @@ async def check_own_address(config: Config, memory: StatusMemory) -> AddressChec
     return AddressCheck()
 
 
-async def reload_autojoin_hosts(memory: StatusMemory) -> None:
+async def reload_autojoin_hosts(memory: StatusPollState) -> None:
     """Reread autojoin's list of hosts into `memory`, because hosts may have been added to the file."""
     if hosts := os.environ.get(LISTED_VARIABLE):
         try:
@@ -55,7 +55,7 @@ async def reload_autojoin_hosts(memory: StatusMemory) -> None:
             memory.listing_error = error.message
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report each host that is down or joining. The other sections then skip the nodes of these hosts."""
     if (own := survey.address).lost:
         text = (
@@ -95,12 +95,12 @@ def read(survey: Survey, report: Report) -> None:
             )
 
 
-def _report_joining(host: str, report: Report) -> None:
+def _report_joining(host: str, report: SectionReport) -> None:
     text = f"the host {host} is joining; if the join command has exited, run it again"
     report.add("degraded", text, host=host, passing=True)
 
 
-def _report_autojoin_hosts(survey: Survey, report: Report) -> None:
+def _report_autojoin_hosts(survey: StatusInputs, report: SectionReport) -> None:
     """Report the hosts in autojoin's list that have not joined, or are still joining. Removed hosts are skipped."""
     # Tolerate a brief error: the file may be being written.
     if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):
@@ -108,7 +108,7 @@ def _report_autojoin_hosts(survey: Survey, report: Report) -> None:
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
     if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may use other names for the listed hosts
         return
-    removed = own_peer_check(survey.config).current().revoked_hosts
+    removed = own_peer_check(survey.config).current_registry().revoked_hosts
     known = {*states, *removed, *(one.host for one in survey.facts.services)}
     for name in listed:
         if name in survey.workers.joining:
@@ -156,7 +156,7 @@ def tcp_host(node_address: Address) -> str:
     return node_address.host if isinstance(node_address, TcpAddress) else ""
 
 
-def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
+def group_nodes_by_host(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
     """Group the nodes by host, and return the hosts sorted by name.
 
     `capacity_of` returns the capacity for a list of disk ids. With several hosts, a node whose host is unknown is
@@ -164,10 +164,10 @@ def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> lis
     """
     names = {member.host for member in facts.members} | {chunkd.host for chunkd in facts.chunkds}
     named = sorted(names - {""}, key=natural_sort_key) or [""]
-    return [_build_host_facts(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]
+    return [_build_host_status(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]
 
 
-def _build_host_facts(
+def _build_host_status(
     name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, *, is_alone: bool
 ) -> HostFacts:
     members = [one for one in facts.members if is_alone or one.host == name]

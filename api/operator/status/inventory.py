@@ -3,7 +3,7 @@
 import time
 
 from api.operator.schema import Severity
-from api.operator.status.report import FAILING_S, NAMES_MAX, Report, Survey
+from api.operator.status.report import FAILING_S, NAMES_MAX, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.inventory import Inventory
@@ -25,7 +25,7 @@ _INVENTORIES: tuple[MetricDefinition[list[Inventory]], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the inventories that have failed or are running, and whether the due inventories are stalled."""
     found = [pair for page in await survey.calls.all_pages(ListInventories()) for pair in page.inventories]
     now_ms = int(time.time() * 1000)

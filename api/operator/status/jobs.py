@@ -4,7 +4,7 @@ import time
 
 from api.core.operations.jobs.running import running_jobs
 from api.operator.schema import JobFacts, Severity
-from api.operator.status.report import FAILING_S, Report, Survey
+from api.operator.status.report import FAILING_S, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -32,7 +32,7 @@ _JOBS: tuple[MetricDefinition[list[JobFacts]], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report each running job."""
     found = []
     for job in await running_jobs(survey.calls):

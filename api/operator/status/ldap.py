@@ -2,7 +2,7 @@
 
 import trio
 
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.protocols.iam.external.permissions import read_policy_document
 from api.protocols.iam.ldap.directory import Directory
 from cluster.errors import Unavailable
@@ -14,7 +14,7 @@ CACHE_S = 60.0
 _CHECK_TIMEOUT_S = 2.0
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the LDAP problems that prevent users from signing in on this host."""
     ldap, memory = survey.config.ldap, survey.memory
     if not ldap.urls:
@@ -28,14 +28,14 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         report.add("degraded" if len(failures) == len({*ldap.urls}) else "advice", reason, "ldap", "test")
 
 
-async def _missing_policies(survey: Survey) -> list[str]:
+async def _missing_policies(survey: StatusInputs) -> list[str]:
     names, deadline = set[str]().union(*survey.config.ldap.policies.values()), survey.calls.deadline()
     return [
         one for one in sorted(names) if await read_policy_document(survey.meta, survey.account, one, deadline) is None
     ]
 
 
-async def _check_ldap_servers(survey: Survey) -> list[str]:
+async def _check_ldap_servers(survey: StatusInputs) -> list[str]:
     """Check each LDAP server, and return the reason for each server that cannot be used."""
     directory, urls = Directory(survey.config), {*survey.config.ldap.urls}
     reasons = {url: f"the LDAP server {url} did not respond within {_CHECK_TIMEOUT_S:g} s" for url in sorted(urls)}

@@ -2,7 +2,7 @@
 
 from api.core.operations.lifecycle.stored import due_scans
 from api.operator.schema import LifecycleFacts
-from api.operator.status.report import STALLED_S, Report, Survey
+from api.operator.status.report import STALLED_S, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds, plural
 from metaraft.protocol.model import SpaceInfo
@@ -53,11 +53,11 @@ _CLOCK: MetricDefinition[int] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the progress of the lifecycle scans, and an unconfirmed jump of the clock."""
     day_s = survey.config.timings.lifecycle_day_s
     found = await due_scans(survey.calls, round(day_s * 1000))
-    survey.facts.lifecycle = facts = lifecycle_facts(found, round(day_s * 1000))
+    survey.facts.lifecycle = facts = summarize_lifecycle_scans(found, round(day_s * 1000))
     if not space.paused and facts.backlog and facts.stalled_s >= STALLED_S:
         report.add_stalled(describe_lifecycle(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
     elif not space.paused and facts.buckets:
@@ -69,7 +69,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.add_metrics([_CLOCK], [survey.facts.clock_unconfirmed_s])
 
 
-def lifecycle_facts(found: LifecycleScansFound, day_ms: int) -> LifecycleFacts:
+def summarize_lifecycle_scans(found: LifecycleScansFound, day_ms: int) -> LifecycleFacts:
     """Compute the backlog and the totals of the lifecycle scans."""
     totals, now_ms = found.totals, found.passed_ms
     due_ms = [

@@ -9,7 +9,7 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.operator.adapter import NO_STORE, request
 from api.operator.schema import HostFacts
-from api.operator.status.report import Survey
+from api.operator.status.report import StatusInputs
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from api.runtime.openapi.operations import described
 from cluster.errors import UNDECODABLE, Refused, TrilithError
@@ -22,7 +22,7 @@ PARAMETERS = ("host", "process", "level", "text", "written_after", "requests", "
 type _LogPositions = dict[str, dict[str, int]]
 
 
-def logs_blueprint(survey: Callable[[], Awaitable[Survey]]) -> Blueprint:
+def logs_blueprint(survey: Callable[[], Awaitable[StatusInputs]]) -> Blueprint:
     """Return the route `/logs`."""
     blueprint = Blueprint("logs", __name__)
 
@@ -51,7 +51,7 @@ def _parse_log_query(query: dict[str, str]) -> tuple[LogFilter, _LogPositions]:
         raise Refused("InvalidArgument", f"a query parameter is not valid: {error}") from error
 
 
-async def _read_log_page(survey: Survey, only: str | None, wanted: LogFilter, ends: _LogPositions) -> LogPage:
+async def _read_log_page(survey: StatusInputs, only: str | None, wanted: LogFilter, ends: _LogPositions) -> LogPage:
     """Read one page of log lines from all hosts, or from the host `only`.
 
     Raises Refused if that host does not exist (NoSuchHost), or if the requested process has no log (NoSuchNode).
@@ -77,7 +77,7 @@ async def _read_log_page(survey: Survey, only: str | None, wanted: LogFilter, en
     return LogPage(lines[-wanted.limit :], page.more or len(lines) > wanted.limit, sorted(page.missing), cursor)
 
 
-async def _read_host_logs(survey: Survey, host: HostFacts, wanted: LogFilter) -> HostLog:
+async def _read_host_logs(survey: StatusInputs, host: HostFacts, wanted: LogFilter) -> HostLog:
     deadline, reason = trio.current_time() + SEARCH_TIMEOUT_S + 1, "none of its disks and members responds"
     slots = [one.slot for one in survey.facts.members if one.up and one.name in host.members]
     calls: list[Callable[[bytes], Awaitable[bytes]]] = [

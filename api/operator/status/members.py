@@ -7,7 +7,7 @@ import msgspec
 
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, Report, Survey, join_names
+from api.operator.status.report import Cause, SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
@@ -77,7 +77,7 @@ _RUNNING_MEMBERS: tuple[MetricDefinition[MemberFacts], ...] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the loss of the quorum, each faulty member, and the member metrics."""
     facts = survey.facts
     leaders = [one for one in facts.members if one.name == facts.leader]
@@ -133,7 +133,7 @@ def read(survey: Survey, report: Report) -> None:
     report.add_state_metric("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
 
 
-def _report_forks_and_rollbacks(survey: Survey, report: Report) -> set[int]:
+def _report_forks_and_rollbacks(survey: StatusInputs, report: SectionReport) -> set[int]:
     """Report the members that come from a fork of the cluster, or were rolled back to an older state.
 
     Return the slots (member positions) that certainly come from a fork.
@@ -162,7 +162,7 @@ def _report_forks_and_rollbacks(survey: Survey, report: Report) -> set[int]:
     return forks
 
 
-def _lacks_free_space(survey: Survey) -> bool:
+def _lacks_free_space(survey: StatusInputs) -> bool:
     """Return whether too few members have free space for the metadata to accept writes.
 
     A newly elected leader has not detected that yet, so the members' own reports count too.
@@ -172,7 +172,9 @@ def _lacks_free_space(survey: Survey) -> bool:
     return is_refused or 2 * sum(full) >= len(full)
 
 
-def _report_member(survey: Survey, member: MemberFacts, report: Report, *, differs: bool, is_learner: bool) -> None:
+def _report_member(
+    survey: StatusInputs, member: MemberFacts, report: SectionReport, *, differs: bool, is_learner: bool
+) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
     if differs or (member.up and member.error):
         add(f"{name} is corrupt{member.error and ': '}{member.error}", "member", "replace", name)
@@ -193,7 +195,7 @@ def _report_member(survey: Survey, member: MemberFacts, report: Report, *, diffe
         )
 
 
-def _report_scrub(survey: Survey, report: Report) -> None:
+def _report_scrub(survey: StatusInputs, report: SectionReport) -> None:
     """Report the actual period of the metadata scrub, if it is longer than the configured period."""
     took_s = max((member.walk_s for member in survey.facts.members if member.up), default=0.0)
     if took_s > (interval_s := survey.config.timings.scrub_interval_s):
@@ -203,7 +205,7 @@ def _report_scrub(survey: Survey, report: Report) -> None:
         )
 
 
-def _report_voters(members: list[MemberFacts], report: Report) -> None:
+def _report_voters(members: list[MemberFacts], report: SectionReport) -> None:
     joining = ", ".join(member.name for member in members if member.joining)
     if joining and len(members) % 2:
         report.add("advice", f"{joining} will vote once all members are up and have caught up")
@@ -216,7 +218,7 @@ def _report_voters(members: list[MemberFacts], report: Report) -> None:
         )
 
 
-def member_facts(status: MemberStatus, leader: MemberStatus | None, meta: MetaClient) -> MemberFacts:
+def build_member_status(status: MemberStatus, leader: MemberStatus | None, meta: MetaClient) -> MemberFacts:
     """Combine a member's own status with what the leader and this process have observed about it."""
     channel, up = meta.channel(status.slot), status.role != "unreachable"
     error = status.error if up or channel.connected else channel.failure or "not connected yet"

@@ -6,7 +6,7 @@ from typing import get_args
 
 from api.core.data.layout import group_by
 from api.operator.schema import MemberFacts
-from api.operator.status.report import FAILING_S, Report, Survey, join_names
+from api.operator.status.report import FAILING_S, SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
@@ -19,7 +19,7 @@ _CURRENT: tuple[MetricDefinition[MirrorStatus], ...] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the metadata mirror of each member that responds."""
     members = survey.facts.members
     mirrors = {one.name: one.mirror for one in members if one.mirror is not None}
@@ -54,7 +54,7 @@ def read(survey: Survey, report: Report) -> None:
     )
 
 
-def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Report) -> None:
+def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: SectionReport) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
     if (fault := mirror.describe_problem(name)) and mirror.state == "starting" and mirror.building:
         add(fault, progress=True)
@@ -69,7 +69,7 @@ def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Rep
         report.add("fact" if is_plain else "advice", text, host=member.host, node=name, since_ms=repaired.time_ms)
 
 
-def _report_newer_metadata_on_drives(survey: Survey, report: Report) -> None:
+def _report_newer_metadata_on_drives(survey: StatusInputs, report: SectionReport) -> None:
     """Report that no space is being freed because a drive has, or may have, a newer state of the metadata.
 
     The finding states the reason, and both ways to resolve it.

@@ -4,7 +4,7 @@ from api.core.events.notifications.lag import delivery_states, group_by_target
 from api.core.events.notifications.schema import Delivery
 from api.operator.schema import NotificationFacts
 from api.operator.status.feeds import all_feeds
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -27,7 +27,7 @@ _NOTIFICATIONS: tuple[MetricDefinition[NotificationFacts], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report each target that is behind, and the totals over all targets."""
     found = group_by_target(await survey.read_once(all_feeds))
     survey.facts.notifications = targets = [
@@ -51,7 +51,7 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_NOTIFICATIONS, targets, target="target")
 
 
-def _is_stuck(state: SubscriptionState, report: Report) -> bool:
+def _is_stuck(state: SubscriptionState, report: SectionReport) -> bool:
     """Return whether a subscription's delivery is stuck. Its cursor stays before the oldest undelivered change."""
     one, progress = state.subscription, state.subscription.progress
     if progress.failing:

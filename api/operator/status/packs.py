@@ -1,6 +1,6 @@
 """The status section for pack files: their deleted bytes, and compactions that fail."""
 
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import PackUsage
 
@@ -14,7 +14,7 @@ _PACKS: tuple[MetricDefinition[PackUsage], ...] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the disks on which pack compaction fails, and the pack metrics."""
     disks = survey.facts.chunkds
     force = ["--force"] * (len(disks) < 3)  # without --force, the command refuses because writes would fail briefly

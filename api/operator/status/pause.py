@@ -1,6 +1,6 @@
 """The status section that reports that a restored cluster is paused."""
 
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
 
@@ -13,7 +13,7 @@ Their work is suspended, and their stored errors are from before the restore.
 _PAUSED: MetricDefinition[bool] = ("trilith_paused", "Whether this restored cluster waits for `trilith resume`.", float)
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report that the cluster is paused, which is a problem only if a disk needs the space."""
     survey.facts.paused = space.paused
     report.add_metrics([_PAUSED], [space.paused])

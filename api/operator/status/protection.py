@@ -18,7 +18,7 @@ from api.core.data.layout import DiskLocation, HardwareLayout, group_by
 from api.operator.schema import ProtectionFacts, StatusFacts
 from api.operator.status.codings import ADVISED_BUCKETS_MAX, read_codings, read_schemes
 from api.operator.status.replicas import phrase_chunks_have, read_chunk_sample, read_damaged_chunks
-from api.operator.status.report import NAMES_MAX, Report, Survey, join_names
+from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs, join_names
 from api.operator.status.rewrites import read_rewrites
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import COPIES, should_grow_to_three_copies
@@ -52,9 +52,13 @@ _CROWDING: tuple[MetricDefinition[StatusFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report which failures the layout survives, and the misplaced chunks and wrong zones that weaken it."""
-    facts, copies, layout = survey.facts, survey.config.copies, HardwareLayout.of(space, survey.nodes)
+    facts, copies, layout = (
+        survey.facts,
+        survey.config.copies,
+        HardwareLayout.from_registered_disks(space, survey.nodes),
+    )
     members = [
         DiskLocation(
             one.name,
@@ -105,7 +109,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
     report.add_metrics(_CROWDING, [facts])
 
 
-def _with_current_drives(survey: Survey, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
+def _with_current_drives(survey: StatusInputs, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
     """Return the node locations, with each node that is down assigned to the current drive of its server folder.
 
     A node that is down normally counts on the drive that it last reported. A server's folder may have received a new
@@ -123,7 +127,7 @@ def _with_current_drives(survey: Survey, sites: Sequence[DiskLocation]) -> list[
     return [replace(site, drive=current.get(site.name, site.drive)) for site in sites]
 
 
-async def _advise_copies(survey: Survey, report: Report) -> None:
+async def _advise_copies(survey: StatusInputs, report: SectionReport) -> None:
     """Recommend raising the number of copies to three, as an interrupted `host add` would have done in its last step.
 
     The advice covers existing buckets first and the default setting last, because it disappears once the default is

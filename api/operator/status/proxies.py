@@ -2,10 +2,10 @@
 
 from ipaddress import ip_address, ip_network
 
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report proxies that are not trusted. The finding is only advice, because any client can send proxy headers."""
     trusted = survey.config.s3.trusted_proxies
     networks = [ip_network(one, strict=False) for one in trusted]

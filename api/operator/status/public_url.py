@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.operator.status.report import Report, StatusMemory, Survey
+from api.operator.status.report import SectionReport, StatusInputs, StatusPollState
 from api.steward.host_sync.registration import own_peer_check
 from cluster.ports import is_loopback
 from metaraft.protocol.model import SpaceInfo
@@ -18,11 +18,11 @@ CACHE_S = 60.0
 _DNS_TIMEOUT_S = 1.0
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report a URL that leads to one host only, or to a host that was removed."""
     if not (url := survey.config.s3.public_url):
         return
-    registry = own_peer_check(survey.config).current()
+    registry = own_peer_check(survey.config).current_registry()
     current = ({one.name for one in survey.facts.hosts} | {entry.host for entry in registry.active}) - {""}
     removed = registry.revoked_hosts - current - {""}
     if len(survey.facts.hosts) > 1 or removed:
@@ -50,7 +50,7 @@ def describe_url_weakness(
     return ""
 
 
-async def _resolve(names: set[str], memory: StatusMemory) -> dict[str, set[str]]:
+async def _resolve(names: set[str], memory: StatusPollState) -> dict[str, set[str]]:
     """Resolve each name to its addresses. A DNS answer that arrives too late is used by a later status poll."""
 
     def resolve_name(name: str) -> None:

@@ -4,7 +4,7 @@ state."""
 from contextlib import suppress
 
 from api.core.operations.quotas import all_quotas
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.errors import Refused
 from metaraft.protocol.model import SpaceInfo
@@ -40,7 +40,7 @@ _QUOTAS: tuple[MetricDefinition[Quota], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the quotas that are nearly full, the fullest first, and the rate limits that are reached."""
     quotas = await all_quotas(survey.calls)
     for one in sorted((one for one in quotas if one.used_fraction >= NEARLY_FULL), key=lambda one: -one.used_fraction):

@@ -1,7 +1,7 @@
 """The status section for the progress of the steward's replica repair."""
 
 from api.operator.schema import BacklogFacts, RepairFacts
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.workers.scan_period import PAUSE_HORIZONS_MIN, routine_scan_pause_s
 from cluster.text import human_seconds, plural
@@ -47,10 +47,10 @@ _REPAIR: tuple[MetricDefinition[RepairFacts], ...] = (
 )
 
 
-def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
+def report_repair(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the progress and the backlog of the repair. `survey.facts.under_replicated` must already be set."""
     facts, under_replicated = survey.facts, survey.facts.under_replicated
-    facts.repair = repair = None if space.repair is None else _repair_facts(space.repair)
+    facts.repair = repair = None if space.repair is None else _build_repair_status(space.repair)
     if repair and space.repair:
         _report_replica_scans(survey, space, space.repair, repair, report)
     if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
@@ -76,7 +76,7 @@ def report_repair(survey: Survey, space: SpaceInfo, report: Report) -> None:
 
 
 def _report_replica_scans(
-    survey: Survey, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: Report
+    survey: StatusInputs, space: SpaceInfo, progress: RepairProgress, facts: RepairFacts, report: SectionReport
 ) -> None:
     """Set the period of the replica scans in `facts`. Report a scan that is limited to certain disks, and an unusually
     long period."""
@@ -92,7 +92,7 @@ def _report_replica_scans(
         report.add("fact", f"scanning the replicas of {names} after a restart or a pause: {progress.checked:,} so far")
 
 
-def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
+def repair_command(survey: StatusInputs, report: SectionReport) -> tuple[str, ...]:
     """Return the command that recreates missing replicas, or that adds a disk for them.
 
     The command is empty if the steward is already repairing or is about to, or if the finding about a full or read-only
@@ -106,7 +106,7 @@ def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
     if (
         progress is not None
         and survey.meta.state_time_ms < progress.changed_ms + PROGRESS_TIMEOUT_MS
-        and (progress.step in ("restoring", "moving") or _repair_facts(progress).is_scanning)
+        and (progress.step in ("restoring", "moving") or _build_repair_status(progress).is_scanning)
     ):
         return ()
     is_unscanned = (under_replicated := survey.facts.under_replicated) is not None and under_replicated.chunks is None
@@ -115,7 +115,7 @@ def repair_command(survey: Survey, report: Report) -> tuple[str, ...]:
     return ("check", "--repair")
 
 
-def _repair_facts(progress: RepairProgress) -> RepairFacts:
+def _build_repair_status(progress: RepairProgress) -> RepairFacts:
     seconds = (progress.changed_ms - progress.started_ms) / 1000
     rate = progress.made_bytes / seconds if seconds > 0 else 0.0
     return RepairFacts(

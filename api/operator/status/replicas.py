@@ -27,7 +27,7 @@ from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_codings
 from api.operator.status.repair import repair_command, report_repair
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time_in_seconds
 from api.runtime.workers.states import LostObjects
@@ -50,7 +50,7 @@ _UNDER_REPLICATED_METRICS: tuple[MetricDefinition[UnderReplicatedFacts], ...] = 
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report lost and under-replicated chunks, and the progress of the steward's repair."""
     facts, has_codings = survey.facts, bool(await read_codings(survey))
     if source := unfinished_restore_source(Path(survey.config.base)):
@@ -110,12 +110,12 @@ def _backups_that_may_contain(
     return sorted(later, key=lambda one: (one[1].revision < lost.newest, one[1].progress.lost_chunks > 0))
 
 
-async def read_chunk_sample(survey: Survey) -> ChunksFound:
+async def read_chunk_sample(survey: StatusInputs) -> ChunksFound:
     """Read the first page of chunk rows, which is a random sample because chunk ids are hashes."""
     return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
 
 
-async def read_damaged_chunks(survey: Survey) -> list[ListedChunk]:
+async def read_damaged_chunks(survey: StatusInputs) -> list[ListedChunk]:
     """Read the metadata rows of the chunks that have a replica or fragment reported as corrupt or missing. The disks
     with the damaged files are removed from the returned rows."""
     damaged = _damaged_files(survey)
@@ -133,7 +133,7 @@ def _without_damaged_holders(chunk: ListedChunk, damaged: Mapping[bytes, Set[byt
     )
 
 
-def _damaged_files(survey: Survey) -> Mapping[bytes, Set[bytes]]:
+def _damaged_files(survey: StatusInputs) -> Mapping[bytes, Set[bytes]]:
     """Map the id of each file that is reported as corrupt or missing to the disks that report it."""
     damaged = defaultdict[bytes, set[bytes]](set)
     for status in survey.statuses:
@@ -158,7 +158,7 @@ def _describe_lost(lost: LostObjectsFacts | None) -> str:
 
 def _report_under_replicated(
     under_replicated: UnderReplicatedFacts,
-    report: Report,
+    report: SectionReport,
     repair: tuple[str, ...],
     *,
     has_codings: bool,
@@ -181,7 +181,7 @@ def _report_under_replicated(
         add(f"{about}{phrase_chunks_have(under_replicated.chunks - under_replicated.lost)} too few {files}", *repair)
 
 
-async def _find_under_replicated(survey: Survey, space: SpaceInfo) -> UnderReplicatedFacts | None:
+async def _find_under_replicated(survey: StatusInputs, space: SpaceInfo) -> UnderReplicatedFacts | None:
     reachable, absent_after_s = survey.serving_disks, survey.config.timings.absent_after_s
     away = [disk for disk in disks_in_use(space) if disk.disk_id not in reachable]
     damaged = _damaged_files(survey)
@@ -189,7 +189,7 @@ async def _find_under_replicated(survey: Survey, space: SpaceInfo) -> UnderRepli
     reported = await survey.read_once(read_damaged_chunks)
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
-    if away or has_reports or HardwareLayout.of(space, survey.nodes).may_share_hardware:
+    if away or has_reports or HardwareLayout.from_registered_disks(space, survey.nodes).may_share_hardware:
         page = await survey.read_once(read_chunk_sample)
         sample, is_complete = page.chunks, page.cursor is None
 
@@ -222,11 +222,11 @@ async def _find_under_replicated(survey: Survey, space: SpaceInfo) -> UnderRepli
     )
 
 
-def _read_only_disks(survey: Survey) -> set[bytes]:
+def _read_only_disks(survey: StatusInputs) -> set[bytes]:
     return {bytes.fromhex(one.disk_id) for one in survey.facts.chunkds if one.state == "read_only"}
 
 
-def _awaits_replica_scan(survey: Survey, space: SpaceInfo) -> bool:
+def _awaits_replica_scan(survey: StatusInputs, space: SpaceInfo) -> bool:
     """Return whether reports of missing replicas were lost, so that a steward still has to scan all chunks.
 
     A cluster with one disk needs no scan, because no replica is written after the commit.

@@ -4,8 +4,8 @@ import math
 
 from api.core.operations.replication.states import LinkState, link_state, link_states, read_links
 from api.operator.schema import Severity
-from api.operator.status.report import Report, Survey
-from api.operator.status.slices import read_shares
+from api.operator.status.report import SectionReport, StatusInputs
+from api.operator.status.slices import read_steward_partitions
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -66,17 +66,19 @@ _REPLICATION: tuple[MetricDefinition[LinkState], ...] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the replication of each bucket to each target, starting with the one that is farthest behind."""
     found = await read_links(survey.calls)
     for link, since_ms in sorted(found.links, key=lambda pair: pair[1] or math.inf):
         if not link.removed:
-            await _report_link(survey, link, since_ms, report)
+            await _report_bucket_replication(survey, link, since_ms, report)
     survey.facts.replication = link_states(found)
     report.add_metrics(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
 
 
-async def _report_link(survey: Survey, link: Link, since_ms: int | None, report: Report) -> None:
+async def _report_bucket_replication(
+    survey: StatusInputs, link: Link, since_ms: int | None, report: SectionReport
+) -> None:
     state, key, error = link_state(link, since_ms), "", link.error
     # Look for an error in the backlog, because the replication's own counters cover only versions that the target has
     # rejected.
@@ -95,7 +97,7 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
     if (job := link.verification) and link.is_verifying and not (job.reads or link.waiting):
         is_stalled = report.is_stalled(link.link_id, job.turn, link.scan, "verifying") or is_stalled
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
-    text = f"replication of {link.bucket} to {link.target}: {_describe_link_state(state, error)}"
+    text = f"replication of {link.bucket} to {link.target}: {_describe_replication_state(state, error)}"
     if is_stalled and not error:
         report.add_stalled(f"{text}; it is making no progress", since_ms, await _steward_with_backlog(survey, link))
     else:
@@ -104,15 +106,15 @@ async def _report_link(survey: Survey, link: Link, since_ms: int | None, report:
         )
 
 
-async def _steward_with_backlog(survey: Survey, link: Link) -> str | None:
+async def _steward_with_backlog(survey: StatusInputs, link: Link) -> str | None:
     """Return the name of a steward that has versions to send for this replication of a bucket to a target, or None."""
-    for holder, share in (await survey.read_once(read_shares) or {}).items():
+    for holder, share in (await survey.read_once(read_steward_partitions) or {}).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder
     return None
 
 
-def _describe_link_state(link: LinkState, error: str) -> str:
+def _describe_replication_state(link: LinkState, error: str) -> str:
     states = ["searching for existing versions"] if link.searching else []
     if link.waiting:
         states.append(f"{plural(link.waiting, 'version')} and {link.lag_s:,.0f} s behind")

@@ -1,4 +1,4 @@
-"""The input of each status section (`Survey`), and its output of findings and metrics (`Report`)."""
+"""The input of each status section (`StatusInputs`), and its output of findings and metrics (`SectionReport`)."""
 
 import math
 import re
@@ -91,7 +91,7 @@ class ClassifiedFinding(NamedTuple):
 
 
 @dataclass
-class StatusMemory:
+class StatusPollState:
     """The state that an API process keeps between status polls, such as facts that a node cannot report while down."""
 
     drives: dict[int, str] = field(default_factory=dict)  # the drive of each member, by the member's slot
@@ -127,7 +127,7 @@ class StatusMemory:
 
 
 @dataclass
-class Survey:
+class StatusInputs:
     """The data collected from all nodes for one status poll, which is the input of every status section. Each section
     adds its results to `facts`, the response.
 
@@ -138,7 +138,7 @@ class Survey:
     meta: MetaClient
     nodes: Nodes
     keys: KeyHealthChecker
-    memory: StatusMemory
+    memory: StatusPollState
     members: list[MemberStatus]
     daemons: list[NodeState]
     space: SpaceInfo | None
@@ -168,7 +168,7 @@ class Survey:
         """The latest statuses of the available disks that have sent one."""
         return [status for status in self.serving_disks.values() if status is not None]
 
-    async def read_once[T](self, read: Callable[["Survey"], Awaitable[T]]) -> T:
+    async def read_once[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status
         poll."""
         async with self._locks.setdefault(read, trio.Lock()):
@@ -177,14 +177,14 @@ class Survey:
         return cast(T, self._shared[read])
 
 
-class Report:
+class SectionReport:
     """Collects the findings and metrics of one status section.
 
     `before` has the times at which the section's earlier polls first saw each problem (the `seen` of its previous
     report), or is None.
     """
 
-    def __init__(self, subject: str, survey: Survey, before: Mapping[Hashable, float] | None) -> None:
+    def __init__(self, subject: str, survey: StatusInputs, before: Mapping[Hashable, float] | None) -> None:
         self.classified: list[ClassifiedFinding] = []
         self.backlogs: list[BacklogFacts] = []
         self.tables: list[MetricTable] = []

@@ -4,8 +4,8 @@ import msgspec
 from msgspec.structs import asdict
 
 from api.operator.schema import RewriteFacts, Severity
-from api.operator.status.report import Report, Survey
-from api.operator.status.slices import read_shares
+from api.operator.status.report import SectionReport, StatusInputs
+from api.operator.status.slices import read_steward_partitions
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -28,7 +28,7 @@ _SUMS: tuple[MetricDefinition[RewriteFacts], ...] = (
 )
 
 
-async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report each bucket that has versions to rewrite. A failing conversion is reported as a failing worker instead."""
     survey.facts.rewrites = rewrites = await survey.read_once(read_rewrites)
     for one in rewrites:
@@ -51,7 +51,7 @@ async def read(survey: Survey, space: SpaceInfo, report: Report) -> None:
         report.add_metrics([(name, text, float)], [sum(value_of(one) or 0 for one in rewrites)])
 
 
-async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
+async def read_rewrites(survey: StatusInputs) -> list[RewriteFacts]:
     """Return the rewrite progress of each bucket that has versions to rewrite."""
     found = await survey.calls.read_or_default(ListRewrites(), RewritesFound({}))
     return [
@@ -59,9 +59,9 @@ async def read_rewrites(survey: Survey) -> list[RewriteFacts]:
     ]
 
 
-async def _steward_with_backlog(survey: Survey, bucket: str) -> str | None:
+async def _steward_with_backlog(survey: StatusInputs, bucket: str) -> str | None:
     """Return the name of a steward that has versions of the bucket to rewrite, or None."""
-    for holder, share in (await survey.read_once(read_shares) or {}).items():
+    for holder, share in (await survey.read_once(read_steward_partitions) or {}).items():
         if (await survey.calls.read(ListQueuedRewrites(bucket, limit=1, epoch=share.epoch))).versions:
             return holder
     return None

@@ -8,7 +8,7 @@ from collections.abc import Container, Sequence
 
 from api.core.data.layout import natural_sort_key
 from api.operator.schema import ChunkdFacts, ServiceFacts, StatusFacts
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import PollerReport
 from cluster.config import Config
@@ -26,7 +26,7 @@ _MEMORY: tuple[MetricDefinition[MemoryBudget], ...] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the API processes and stewards that are down, or that are waiting for a restart to apply new settings."""
     known = [one for one in survey.facts.services if one.state != "unknown"]
     for one in known:
@@ -55,7 +55,7 @@ def read(survey: Survey, report: Report) -> None:
     _report_memory_limit(survey, report)
 
 
-def _report_memory_limit(survey: Survey, report: Report) -> None:
+def _report_memory_limit(survey: StatusInputs, report: SectionReport) -> None:
     """Report the memory limit of this host, if it has one."""
     if (limit := memory_budget.limit) is None:
         return

@@ -1,7 +1,7 @@
 """The status section for the division of repair, rewrite and replication work among the stewards."""
 
 from api.operator.schema import ServiceFacts
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.slices import ListStewardShares, StewardSharesFound
@@ -14,12 +14,12 @@ _SLICES: MetricDefinition[ServiceFacts] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the slices (partitions of the background work) that no steward works on.
 
     A steward that is down is reported separately.
     """
-    if (shares := await survey.read_once(read_shares)) is None:
+    if (shares := await survey.read_once(read_steward_partitions)) is None:
         return
     stewards = [one for one in survey.facts.services if one.role == "steward"]
     for one in stewards:
@@ -39,6 +39,6 @@ async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
         report.add("degraded", text, "process", "restart", steward.name, host=steward.host)
 
 
-async def read_shares(survey: Survey) -> dict[str, Share] | None:
+async def read_steward_partitions(survey: StatusInputs) -> dict[str, Share] | None:
     """Return the partitions of the background work that are assigned to each steward, or None below feature level 4."""
     return (await survey.calls.read_or_default(ListStewardShares(), StewardSharesFound(None))).shares

@@ -3,9 +3,9 @@
 from functools import partial
 
 from api.operator.schema import HostFacts
-from api.operator.status.report import Report, Survey
+from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
-from cluster.waits import Pressure
+from cluster.waits import ResourcePressure
 
 MEMBER_SYNC_S = 0.025
 """The fsync time above which a member's drive is reported as slow.
@@ -25,7 +25,7 @@ LINK_S = 0.02
 BUSY_LINK_S = 0.1
 """The threshold that replaces `LINK_S` for overloaded hosts, whose busy CPUs can delay round trips by this much."""
 
-_PRESSURE: tuple[MetricDefinition[Pressure], ...] = (
+_PRESSURE: tuple[MetricDefinition[ResourcePressure], ...] = (
     ("trilith_service_cpu_wait_ratio", "Share of the time that the process waits for a CPU.", lambda one: one.waiting),
     (
         "trilith_service_page_reads_per_second",
@@ -40,7 +40,7 @@ _LINK: MetricDefinition[float] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Add an advice finding for each measured bottleneck."""
     facts, pressures = survey.facts, survey.workers.pressures
     trips, strained = dict[str, float](), set[str]()
@@ -61,7 +61,9 @@ def read(survey: Survey, report: Report) -> None:
     report.tables.append((("host",), [_LINK], [((name,), one) for name, one in trips.items() if name != here]))
 
 
-def _report_host_bottlenecks(survey: Survey, host: HostFacts, pressures: list[Pressure], report: Report) -> None:
+def _report_host_bottlenecks(
+    survey: StatusInputs, host: HostFacts, pressures: list[ResourcePressure], report: SectionReport
+) -> None:
     name, advise = host.name or "this host", partial(report.add, "advice", host=host.name)
     waiting = max((one.waiting for one in pressures if one.is_cpu_starved), default=0.0)
     delays = [f"an API process waits for a CPU {100 * waiting:.0f} % of the time"] if waiting else []

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 
 from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import HostFacts
-from api.operator.status.report import Survey, join_names
+from api.operator.status.report import StatusInputs, join_names
 from metaraft.protocol.model import ErasureCoded, Replicated, SpaceInfo, scheme_for_part
 
 SUBJECTS = ("replicas", "protection")
@@ -23,7 +23,7 @@ SUBJECTS = ("replicas", "protection")
 the buckets."""
 
 
-def why_host_is_needed(survey: Survey, host: HostFacts) -> str:
+def why_host_is_needed(survey: StatusInputs, host: HostFacts) -> str:
     """Return the reason why the host cannot be stopped safely, or the empty string if it can."""
     facts = survey.facts
     if len(facts.hosts) == 1:
@@ -42,7 +42,7 @@ def why_host_is_needed(survey: Survey, host: HostFacts) -> str:
     return next(_reasons_disks_are_needed(survey, survey.space, host), "")
 
 
-def why_catching_up(survey: Survey, host: HostFacts) -> str:
+def why_catching_up(survey: StatusInputs, host: HostFacts) -> str:
     """Return the reason why the cluster has not fully recovered since this host started, or the empty string."""
     idle = [one.name for one in survey.facts.chunkds if one.name in host.disks and one.state in ("down", "starting")]
     if behind := [*_members_behind(survey), *idle]:
@@ -50,7 +50,7 @@ def why_catching_up(survey: Survey, host: HostFacts) -> str:
     return _why_repair_is_unfinished(survey)
 
 
-def has_started_last(survey: Survey, host: HostFacts) -> bool:
+def has_started_last(survey: StatusInputs, host: HostFacts) -> bool:
     """Return whether other hosts serve clients, and all of them started before this host.
 
     Each process reports its own start time, so all hosts arrive at the same order.
@@ -66,12 +66,12 @@ def has_started_last(survey: Survey, host: HostFacts) -> bool:
     return bool(others) and max(others) < own
 
 
-def _serving_apis(survey: Survey) -> set[str]:
+def _serving_apis(survey: StatusInputs) -> set[str]:
     running = (one.name for one in survey.facts.services if one.role == "api" and one.state == "up")
     return {name for name in running if survey.workers.phases.get(name) not in ("starting", "leaving")}
 
 
-def _members_behind(survey: Survey) -> list[str]:
+def _members_behind(survey: StatusInputs) -> list[str]:
     """Return the voting members that could not acknowledge a commit now."""
     leader = next((one.slot for one in survey.members if one.name == survey.facts.leader), None)
     return [
@@ -82,7 +82,7 @@ def _members_behind(survey: Survey) -> list[str]:
     ]
 
 
-def _why_repair_is_unfinished(survey: Survey) -> str:
+def _why_repair_is_unfinished(survey: StatusInputs) -> str:
     under_replicated = survey.facts.under_replicated
     # Ignore lost chunks, because no repair brings them back.
     if under_replicated is not None and (under_replicated.at_least or under_replicated.chunks != under_replicated.lost):
@@ -90,7 +90,7 @@ def _why_repair_is_unfinished(survey: Survey) -> str:
     return ""
 
 
-def _reasons_disks_are_needed(survey: Survey, space: SpaceInfo, host: HostFacts) -> Iterator[str]:
+def _reasons_disks_are_needed(survey: StatusInputs, space: SpaceInfo, host: HostFacts) -> Iterator[str]:
     up = {bytes.fromhex(one.disk_id): one for one in survey.facts.chunkds if one.up}
     if not (own := {disk_id for disk_id, one in up.items() if one.name in host.disks}):
         return

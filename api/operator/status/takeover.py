@@ -4,7 +4,7 @@ from pathlib import Path
 
 import trio
 
-from api.operator.status.report import NAMES_MAX, Report, Survey
+from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.config import Config, TakeoverConfig
 from cluster.idle import is_asleep
@@ -20,7 +20,7 @@ _LOSSES: MetricDefinition[int] = (
 )
 
 
-async def read(survey: Survey, _space: SpaceInfo, report: Report) -> None:
+async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the result of a finished takeover from MinIO, and the files that MinIO has left. Otherwise do nothing."""
     config = survey.config
     if not (state := config.takeover) or not state.finished:

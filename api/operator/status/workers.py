@@ -5,7 +5,7 @@ import time
 from functools import partial
 
 from api.operator.schema import ServiceFacts, Severity, WorkerFacts
-from api.operator.status.report import Report, Survey, join_names
+from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.workers.states import WorkerState
 from cluster.text import plural
@@ -39,7 +39,7 @@ _WORKERS: tuple[MetricDefinition[WorkerFacts], ...] = (
 )
 
 
-def read(survey: Survey, report: Report) -> None:
+def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report each failing or stuck worker, and the processes that send no worker reports."""
     facts, by_process, memory = survey.facts, survey.workers.by_process, survey.memory
     memory.quorum_since_s = math.inf if survey.space is None else min(memory.quorum_since_s, time.time())
@@ -63,7 +63,7 @@ def read(survey: Survey, report: Report) -> None:
     report.add_metrics(_WORKERS, facts.workers, service="process", worker="name")
 
 
-def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: Report) -> None:
+def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: SectionReport) -> None:
     """Add a finding for a worker that is failing or stuck.
 
     A worker that has not retried since the quorum returned gets only advice, because it is just waiting for its

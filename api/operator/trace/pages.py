@@ -10,7 +10,7 @@ import trio
 
 from api.core.data.nodes import Nodes
 from api.core.data.relay import broadcast, exchange
-from api.operator.trace.recorder import REPORT_S, read_watches
+from api.operator.trace.recorder import REPORT_S, read_active_trace_filters
 from api.operator.trace.schema import TraceBatch, TracedRequest, TraceFilter, TracePage
 from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
 from cluster.errors import Refused, Unavailable
@@ -47,7 +47,7 @@ async def read_trace_page(nodes: Nodes, own_apis: Collection[str], query: Mappin
     """
     watch, boot, after = _parse_trace_query(query)
     announcement = RelayRequest(TRACE_TOPIC, msgspec.msgpack.encode(watch))
-    if watch not in (watches := await read_watches(nodes)):
+    if watch not in (watches := await read_active_trace_filters(nodes)):
         if len(watches) >= READERS_MAX:
             text = f"the limit of {READERS_MAX} concurrent traces is reached; stop one, and try again"
             raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)

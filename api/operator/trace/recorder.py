@@ -29,7 +29,7 @@ _BUCKET_CHARS_MAX = 255
 _S3_ARN_PREFIX = "arn:aws:s3:::"
 
 
-async def read_watches(nodes: Nodes) -> set[TraceFilter]:
+async def read_active_trace_filters(nodes: Nodes) -> set[TraceFilter]:
     """Return the filters of the running traces, which their clients have recently announced in the relay
     (`api.core.data.relay`). Raises Unavailable if no relay can be reached."""
     page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
@@ -51,17 +51,17 @@ class TraceRecorder:
             await self._nodes.traced.park()
             for port in self._ports:
                 port.observer = self._record_request
-            await self._report_while_watched()
+            await self._send_requests_while_traced()
             for port in self._ports:
                 port.observer = None
 
-    async def _report_while_watched(self) -> None:
+    async def _send_requests_while_traced(self) -> None:
         # Remember when each trace was last announced, because a relay that has just taken over has no announcements
         # yet.
         seen_at: dict[TraceFilter, float] = {}
         while True:
             with suppress(TrilithError):
-                seen_at |= dict.fromkeys(await read_watches(self._nodes), trio.current_time())
+                seen_at |= dict.fromkeys(await read_active_trace_filters(self._nodes), trio.current_time())
             seen_at = {watch: at for watch, at in seen_at.items() if trio.current_time() < at + RELAY_KEPT_S}
             self._batches = {watch: self._batches.get(watch) or TraceBatch() for watch in seen_at}
             if not seen_at:

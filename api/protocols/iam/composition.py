@@ -20,9 +20,9 @@ from api.protocols.iam.ldap.users import LdapUsers
 from api.protocols.iam.protocol.authorization import IamAuthorizer
 from api.protocols.iam.protocol.request import IamServices
 from api.protocols.iam.sts import credentials
-from api.protocols.iam.sts.accounts import Accounts
+from api.protocols.iam.sts.accounts import AccountNumberCache
 from api.protocols.iam.sts.roles import RoleHandlers
-from api.protocols.iam.sts.web_identity import Fetch, Issuers, fetch
+from api.protocols.iam.sts.web_identity import Fetch, WebIdentityVerifier, fetch
 from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
@@ -46,7 +46,7 @@ def compose_iam(
     OpenID Connect issuer. `region` is the value of the condition key `aws:RequestedRegion`.
     """
     services = IamServices(meta, keyring, sealer, IamAuthorizer(meta, keyring, like_minio=like_minio), now, region)
-    assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get), like_minio)
+    assumption = RoleHandlers(AccountNumberCache(meta, keyring.root), WebIdentityVerifier(issuers, get), like_minio)
     tables = (
         users,
         access_keys,

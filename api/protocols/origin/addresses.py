@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
-from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, has_public_ca
+from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, has_own_client_facing_ca
 from cluster.ports import is_loopback, join_listen, own_addresses, parse_listen
 
 ORIGINS_MAX = 16
@@ -40,13 +40,13 @@ def public_listener(config: Config, name: str, port: int) -> ObjectPortListener:
     chain = config.path(own.tls_cert) if own.tls_cert else None
     if s3.public_listen and is_loopback(address):
         address, chain = s3.public_listen, folder / CERTIFICATE
-    is_own = chain == folder / CERTIFICATE and has_public_ca(folder)
+    is_own = chain == folder / CERTIFICATE and has_own_client_facing_ca(folder)
     return ObjectPortListener(
         address, port, chain, folder / CA_CERTIFICATE if is_own else None, s3.public_url.rstrip("/")
     )
 
 
-def check_origin(url: str) -> str:
+def validate_origin_url(url: str) -> str:
     """Validate an origin URL, and return it without a trailing slash.
 
     Raises Refused (InvalidArgument) unless the URL has only a scheme, a host and optionally a port.
@@ -59,17 +59,17 @@ def check_origin(url: str) -> str:
     raise Refused("InvalidArgument", f"the origin {url[:80]!r} is not http://HOST:PORT or https://HOST:PORT")
 
 
-def token_origins(listener: ObjectPortListener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
+def origin_urls_for_token(listener: ObjectPortListener, hosts: Collection[str]) -> tuple[tuple[str, ...], bool]:
     """Return the origin URLs for a new edge token, and whether the edge must use only those URLs. Reads files.
 
     A public URL that is just the object port of one host is ignored, because the edge would fail when that host fails.
     """
-    public, found = listener.public_url, default_origins(listener, hosts)
+    public, found = listener.public_url, default_origin_urls(listener, hosts)
     is_one_host = public in found and urlsplit(public).hostname in hosts
     return ((public,), True) if public and not is_one_host else (found, False)
 
 
-def default_origins(listener: ObjectPortListener, hosts: Iterable[str]) -> tuple[str, ...]:
+def default_origin_urls(listener: ObjectPortListener, hosts: Iterable[str]) -> tuple[str, ...]:
     """Return the URLs of the object port on each of the `hosts`, or on this machine's addresses if there are none.
 
     A cluster on one machine has no host addresses. If the certificate is not valid for any of the hosts, the URLs use

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from api.core.operations.object_reads import PlainChunks
+from api.core.operations.object_reads import UnencryptedRangeStream
 from api.protocols.origin.calls import EVICTIONS, REPORT, RegistryCallHandlers
 from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.protocol import (
@@ -37,7 +37,7 @@ _READ_METHODS = frozenset({"GET", "HEAD"})
 methods, the edge's credential is checked without an extra query, both before and after the handler."""
 
 
-class EdgeGate:
+class EdgeRequestMiddleware:
     """Middleware in front of `handler` that handles requests from edges. `calls` maps each edge call's name to its
     handler."""
 
@@ -89,7 +89,7 @@ class EdgeGate:
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
         content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
-        if not isinstance(content, PlainChunks) or (not reads_frames and content.found.version.saved_bytes):
+        if not isinstance(content, UnencryptedRangeStream) or (not reads_frames and content.found.version.saved_bytes):
             return response.with_headers(((BODY, "content"),))
         body = encode(await self.chunks.build_references(request, content.found, content.span))
         return Response(

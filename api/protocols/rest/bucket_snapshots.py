@@ -9,7 +9,7 @@ from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import parse_page_limit
-from api.protocols.rest.listings import check_key_part, parse_start_marker
+from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
 from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time
@@ -63,7 +63,7 @@ class SnapshotHandlers:
         """Take a snapshot of the bucket. Returns 201."""
         new = await request.json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
         bucket = (await self._buckets.find(request.bucket, request.call)).bucket
-        snapshot = await self._snapshots.take(request.bucket, new.label, request.call)
+        snapshot = await self._snapshots.create(request.bucket, new.label, request.call)
         return json_response(201, _snapshot_entry(bucket, snapshot, Usage()))
 
     @described("remove_snapshot")
@@ -105,12 +105,12 @@ class SnapshotHandlers:
     async def alias(self, request: RestRequest) -> Response:
         """Get the name of the read-only bucket (alias) that shows a snapshot or a time in the history."""
         bucket, point, time_ms = await self._snapshots.resolve_with_time(
-            request.bucket, require_point_parameter(request, "at"), request.call
+            request.bucket, require_snapshot_or_time_parameter(request, "at"), request.call
         )
         return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
 
 
-def require_point_parameter(request: RestRequest, name: str) -> str:
+def require_snapshot_or_time_parameter(request: RestRequest, name: str) -> str:
     """Return the query parameter `name`, which is a snapshot label or a time. Raises Refused (InvalidArgument) if it is
     missing."""
     if not request.query.get(name):
@@ -150,8 +150,8 @@ class DiffHandler:
         """
         bucket, query, call = request.bucket, request.query, request.call
         await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
-        check_key_part("prefix", prefix := query.get("prefix", ""))
-        old = await self._snapshots.resolve_point(bucket, require_point_parameter(request, "from"), call)
+        validate_key_fragment("prefix", prefix := query.get("prefix", ""))
+        old = await self._snapshots.resolve_point(bucket, require_snapshot_or_time_parameter(request, "from"), call)
         new = await self._snapshots.resolve_point(bucket, query["to"], call) if query.get("to") else None
         scope = ("diff", bucket, prefix, repr(old), repr(new))
         after, limit = parse_start_marker(self._cursors, query, scope), parse_page_limit(query, LIST_LIMIT_MAX)

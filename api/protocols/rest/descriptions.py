@@ -7,7 +7,7 @@ import msgspec
 
 from api.core.data.segments import parts_count
 from api.core.operations.replication.states import replication_status
-from api.core.operations.rewrites import Plan
+from api.core.operations.rewrites import PredictedRewriteEffect
 from api.core.operations.values import PartStored, WriteResult, format_upload_id, reported_version_id
 from api.protocols.rest.schema import (
     BucketCaching,
@@ -206,7 +206,7 @@ def _rewrite_progress(found: BucketFound) -> Rewriting | msgspec.UnsetType:
     return Rewriting(sums.left, left_bytes, sums.done, done_bytes, sums.failed, sums.failure, sums.obstacle)
 
 
-def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
+def rewrite_plan(plan: PredictedRewriteEffect, bytes_per_s: int, horizon_s: float) -> RewritePlan:
     """Return the JSON for a plan to rewrite a bucket's objects.
 
     The estimates assume that the steward writes `bytes_per_s`, and that replaced chunks are freed after `horizon_s`

@@ -89,7 +89,7 @@ class FeedHandlers:
         if len(prefix.encode()) > KEY_BYTES_MAX:
             raise Refused("InvalidArgument", f"the prefix must not exceed {KEY_BYTES_MAX} bytes")
         bucket = await self._feeds.find_bucket(request.bucket, call)
-        is_guest = await self._is_guest(request)
+        is_guest = await self._has_only_public_access(request)
         since = None if is_guest and since == "start" else since
         query = ReadChanges(bucket.bucket_id, *self._parse_since(bucket, since), prefix, limit)
         admitted = self._access_revision_of_cursor(since) if is_guest else None
@@ -113,7 +113,7 @@ class FeedHandlers:
         page = ChangePage(entries, cursor(bucket, found.cursor), found.more)
         return json_response(200, page, ("cache-control", "no-store"))
 
-    async def _is_guest(self, request: RestRequest) -> bool:
+    async def _has_only_public_access(self, request: RestRequest) -> bool:
         """Return whether the caller is a guest: someone who may have access only because the bucket is public, and may
         not read its past changes."""
         call, name = request.call, request.bucket

@@ -53,13 +53,13 @@ class JobHandlers:
         Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
         `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
         """
-        job = await self._jobs.start(await self._read_job_scope(request), _caller_with_context(request))
+        job = await self._jobs.start(await self._parse_and_authorize_job(request), _caller_with_context(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))
 
     @described("plan_job", body=JobOrder, returns=PlanPage)
     async def plan(self, request: RestRequest) -> Response:
         """Get one page of the changes that a job would make, without changing anything."""
-        scope, cursor = await self._read_job_scope(request), request.query.get("cursor")
+        scope, cursor = await self._parse_and_authorize_job(request), request.query.get("cursor")
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
         after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
         batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _caller_with_context(request))
@@ -77,7 +77,7 @@ class JobHandlers:
         next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until + forecast)
         return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
 
-    async def _read_job_scope(self, request: RestRequest) -> JobScope:
+    async def _parse_and_authorize_job(self, request: RestRequest) -> JobScope:
         """Parse the job in the request body, check that the caller may read its source, and return its scope."""
         what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
         order: JobOrder

@@ -88,7 +88,7 @@ class ListingHandlers:
     def _parse_page_request(self, request: RestRequest, what: str) -> _PageRequest:
         query = request.query
         for name in ("prefix", "delimiter", "after"):
-            check_key_part(name, query.get(name, ""))
+            validate_key_fragment(name, query.get(name, ""))
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
         scope = (what, request.bucket, prefix, delimiter)
         limit = parse_page_limit(query, LIST_LIMIT_MAX)
@@ -110,7 +110,7 @@ def parse_start_marker(cursors: Cursors, query: Mapping[str, str], scope: tuple[
     return cursors.open(scope, query["cursor"])
 
 
-def check_key_part(name: str, value: str) -> None:
+def validate_key_fragment(name: str, value: str) -> None:
     """Check that a parameter such as a prefix could be part of a key. Raises Refused (InvalidArgument) if it is too
     long or contains a NUL."""
     size = len(value.encode())

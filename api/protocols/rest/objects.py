@@ -178,11 +178,11 @@ class ObjectHandlers:
         """
         arguments = found, request.key, parse_customer_key(request.http), request.call
         if "metadata" in request.query:
-            return await self._objects.maybe_unlock(*arguments)
+            return await self._objects.try_decrypt_checksums(*arguments)
         if request.http.method == "HEAD":
-            return await self._objects.unlock(*arguments, "checksums")
+            return await self._objects.decrypt_object_key(*arguments, "checksums")
         check_not_archived(found, request.key)
-        return await self._objects.unlock(*arguments)
+        return await self._objects.decrypt_object_key(*arguments)
 
     async def _metadata_response(self, request: RestRequest, found: ObjectFound) -> Response:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))

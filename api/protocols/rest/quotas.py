@@ -54,13 +54,17 @@ class QuotaHandlers:
 
 def build_rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRateLimits:
     """Convert a request body with rate limits to a `SetRateLimits` command."""
-    return SetRateLimits(kind, name, _to_command_limit(change.requests_per_s), _to_command_limit(change.bytes_per_s))
+    return SetRateLimits(
+        kind, name, _convert_limit_for_command(change.requests_per_s), _convert_limit_for_command(change.bytes_per_s)
+    )
 
 
 def build_quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:
     """Convert a request body with quota limits to a `SetQuota` command."""
-    return SetQuota(kind, name, _to_command_limit(change.bytes_max), _to_command_limit(change.objects_max))
+    return SetQuota(
+        kind, name, _convert_limit_for_command(change.bytes_max), _convert_limit_for_command(change.objects_max)
+    )
 
 
-def _to_command_limit(value: int | UnsetType | None) -> int | None:
+def _convert_limit_for_command(value: int | UnsetType | None) -> int | None:
     return None if value is UNSET else value or UNLIMITED

@@ -10,7 +10,7 @@ from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import parse_page_limit
-from api.protocols.rest.listings import check_key_part, parse_start_marker
+from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
 from api.protocols.rest.request import RestRequest, RouteTable
 from api.runtime.http.messages import Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
@@ -43,7 +43,7 @@ class SearchHandler:
         `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
         """
         given = request.query
-        check_key_part("prefix", prefix := given.get("prefix", ""))
+        validate_key_fragment("prefix", prefix := given.get("prefix", ""))
         scope = ("search", request.bucket, prefix)
         after, limit = parse_start_marker(self.cursors, given, scope), parse_page_limit(given, LIST_LIMIT_MAX)
         query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)

@@ -138,7 +138,7 @@ class UploadHandlers:
         scope = ("parts", request.bucket, request.key, request.upload)
         after = int(self._cursors.open(scope, query["cursor"])) if "cursor" in query else 0
         listed = await self._reads.list_parts(request.bucket, request.key, upload, after, limit, request.call)
-        listed = await self._reads.maybe_unlock(listed, parse_customer_key(request.http), request.call)
+        listed = await self._reads.try_decrypt_checksums(listed, parse_customer_key(request.http), request.call)
         cursor = self._cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
         return json_response(200, upload_metadata(request.bucket, listed, cursor))
 

@@ -27,7 +27,7 @@ from api.protocols.s3.cross_origin import CorsHandlers, default_rules
 from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.minio.extension import Extension
-from api.protocols.s3.minio.forced_deletes import ForcedDeletes
+from api.protocols.s3.minio.forced_deletes import ForcedDeleteHandlers
 from api.protocols.s3.objects.attributes import AttributesHandler
 from api.protocols.s3.objects.copy import CopyHandler
 from api.protocols.s3.objects.delete_many import DeleteObjectsHandler
@@ -46,8 +46,8 @@ from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
 from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
 from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.permissions.object_acls import ObjectAclHandlers
-from api.protocols.s3.permissions.originals import ImportHeaders
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.runtime.http.messages import Response
 from cluster.config import Config
@@ -61,7 +61,7 @@ class S3Service:
     """The S3 request handler, and the background service that it needs for long-running responses."""
 
     dialect: S3Dialect
-    long_responses: LongResponses
+    long_responses: SlowOperationResponder
 
 
 def compose_s3(
@@ -76,7 +76,7 @@ def compose_s3(
     """Build the S3 API for the API process `name`. `now` is the wall clock, which is used to validate signatures and
     form policies."""
     host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
-    long_responses = LongResponses(host_id)
+    long_responses = SlowOperationResponder(host_id)
     parts = build_s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
     return S3Service(S3Dialect(parts), long_responses)
 
@@ -88,7 +88,7 @@ def build_s3_components(
     keyring: Keyring,
     access: BucketAccess,
     notifications: BucketNotifications,
-    long_responses: LongResponses,
+    long_responses: SlowOperationResponder,
     now: Callable[[], float] = time.time,
 ) -> S3Components:
     """Build the handlers and services that `S3Dialect` uses. `long_responses` must be running before requests
@@ -110,7 +110,7 @@ def build_s3_components(
         section.like_minio,
     )
     authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now, like_minio=section.like_minio)
-    originals = ImportHeaders(operations.meta, authorizer)
+    originals = ImportHeaderAuthorizer(operations.meta, authorizer)
     return S3Components(
         originals=originals,
         authentication=authentication,
@@ -146,7 +146,7 @@ def _build_minio_extensions(
     authorizer = new_objects.acls.access.authorizer
     large_puts = LargePuts(operations, limits)
     objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, operations.lifecycles, large_puts)
-    deletes = ForcedDeletes(operations, authorizer)
+    deletes = ForcedDeleteHandlers(operations, authorizer)
 
     async def put(request: S3Request, ordinary: Handler) -> Response:
         from api.protocols.s3.minio.snowball import put_archive
@@ -160,7 +160,7 @@ def build_object_handlers(
     operations: Operations,
     new_objects: NewObjectAuthorizer,
     limits: Limits,
-    long_responses: LongResponses,
+    long_responses: SlowOperationResponder,
     domains: tuple[str, ...],
 ) -> Mapping[str, Handler]:
     """Return the handlers for objects and multipart uploads by operation name. `domains` are the base domains for

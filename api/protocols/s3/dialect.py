@@ -36,7 +36,7 @@ from api.protocols.s3.minio.extension import Extension
 from api.protocols.s3.minio.spellings import normalize_minio_request
 from api.protocols.s3.objects.post import FormUploadHandler
 from api.protocols.s3.permissions.condition_keys import request_condition_keys
-from api.protocols.s3.permissions.originals import ImportHeaders
+from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
 from api.protocols.s3.permissions.replicas import authorize_replicated_write
 from api.protocols.s3.protocol.address import Address, resolve_address
 from api.protocols.s3.protocol.errors import error_response
@@ -93,7 +93,7 @@ class S3Components:
     domains: tuple[str, ...]
     host_id: str
     regions: Regions
-    originals: ImportHeaders
+    originals: ImportHeaderAuthorizer
     now: Callable[[], float] = time.time
     extensions: Mapping[str, Extension] = field(default_factory=dict)
     like_minio: bool = False
@@ -338,7 +338,7 @@ def _target_kind(address: Address) -> Target:
 
 def _resolve_operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
     found = route(target, request.method, query, request.headers)
-    unknown = find_unknown_parameter(found, _without_hoisted_conditions(query, request.headers)) if query else None
+    unknown = find_unknown_parameter(found, _without_conditional_parameters(query, request.headers)) if query else None
     if unknown is not None:
         raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:
@@ -354,7 +354,7 @@ def _resolve_operation(target: Target, request: Request, query: Mapping[str, str
     return found
 
 
-def _without_hoisted_conditions(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+def _without_conditional_parameters(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
     """Return the query without the conditional parameters (such as `if-match`) that have already been copied to the
     headers."""
     hoisted = headers.keys() & CONDITION_HEADERS

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from api.runtime.admission.request_slots import LARGE_DOCUMENT_BYTES
 from cluster.errors import Unavailable
-from cluster.fairness import current_caller, is_within_share
+from cluster.fairness import current_caller, is_within_fair_share
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 
@@ -57,7 +57,7 @@ class DocumentMemory:
         caller, free = current_caller.get(), self.bytes_max - self._bytes
         held = self._bytes_by_caller.get(caller, 0)
         is_large = len(data) + len(piece) > self._small_bytes
-        if is_large and (len(piece) > free or not is_within_share(caller, held, free)):
+        if is_large and (len(piece) > free or not is_within_fair_share(caller, held, free)):
             raise Unavailable(
                 "SlowDown",
                 f"the server is busy reading {self._bytes} bytes of other request bodies; try again",

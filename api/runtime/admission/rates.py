@@ -57,7 +57,7 @@ class _TokenBuckets:
     unreported_requests: int = 0
     unreported_bytes: int = 0
 
-    def spend(self, requests: int, size: int, now: float) -> None:
+    def consume_tokens(self, requests: int, size: int, now: float) -> None:
         if self.rates.requests_per_s:
             self.requests_at = max(self.requests_at, now - BURST_S) + requests / self.rates.requests_per_s
         if self.rates.bytes_per_s:
@@ -90,7 +90,7 @@ class RateLimiter:
         # The tolerance ignores rounding errors.
         if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:
             raise self._record_refusal(subject, "requests", rate, early_s)
-        meter.spend(1, 0, now)
+        meter.consume_tokens(1, 0, now)
         meter.unreported_requests += 1
 
     def check_backlog(self, subject: LimitSubject) -> None:
@@ -106,7 +106,7 @@ class RateLimiter:
         """Count `size` bytes of a body against the bandwidth limit, and return how many seconds to delay them."""
         now = trio.current_time()
         meter = self._token_buckets_for(subject, rates, now)
-        meter.spend(0, size, now)
+        meter.consume_tokens(0, size, now)
         meter.unreported_bytes += size
         if wait_s := max(0.0, meter.bytes_at - now):
             self.delayed_s[subject] = self.delayed_s.get(subject, 0.0) + wait_s
@@ -122,7 +122,7 @@ class RateLimiter:
                 for report in await exchange(self._encode_usage_report()):
                     for kind, name, requests, size in _decode(report):
                         if (meter := self._meters.get((kind, name))) is not None:
-                            meter.spend(requests, size, trio.current_time())
+                            meter.consume_tokens(requests, size, trio.current_time())
             oldest = trio.current_time() - _TRACKING_S
             self._meters = {key: one for key, one in self._meters.items() if max(one.used_at, one.bytes_at) > oldest}
             self.reached[:] = [key for key, one in self._meters.items() if one.refused_at > oldest][:_REACHED_MAX]

@@ -148,7 +148,7 @@ class AdmissionTicket(msgspec.Struct):
             request_slots.last_caller = caller
             may_have_waited = request_slots.is_shared = self.began < request_slots.shared_until
             if request_slots.is_shared:
-                await request_slots.time_share_of(caller).take_turn()
+                await request_slots.time_share_of(caller).wait_until_scheduled()
             self.claim(caller)
             # An overload lowers the number of slots. A user who holds no slot has not caused the overload, so the
             # configured maximum applies to that user.
@@ -202,7 +202,7 @@ class AdmissionTicket(msgspec.Struct):
             if may_wait and self.paced_until > now:
                 await trio.sleep_until(self.paced_until)
         if self.places.is_shared and before + size > UNTHROTTLED_BYTES:
-            await self.places.time_share_of(self.caller).take_turn()
+            await self.places.time_share_of(self.caller).wait_until_scheduled()
 
 
 current_ticket = ContextVar[AdmissionTicket | None]("ticket", default=None)

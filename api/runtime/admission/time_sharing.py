@@ -32,7 +32,7 @@ class CallerTimeShare:
         """Whether none of this caller's tasks is waiting to be scheduled."""
         return self._waker is None
 
-    async def take_turn(self) -> None:
+    async def wait_until_scheduled(self) -> None:
         """Wait until the caller may run another step. Yields to the event loop only if the caller has already run
         `TURNS_PER_ROUND` steps in this iteration of the loop."""
         if self._left:

@@ -65,7 +65,7 @@ class _Crc:
 
 
 @dataclass(frozen=True, slots=True)
-class Algorithm:
+class ChecksumAlgorithmSpec:
     """A checksum algorithm. `size` is the size of its digests in bytes, and `begin` creates a new hash object.
 
     `types` lists the checksum types that S3 allows for a multipart object, with the default first. It is empty if S3
@@ -79,19 +79,19 @@ class Algorithm:
     combine: Callable[[int, int, int], int] | None = None
 
 
-DIGESTS: dict[ChecksumAlgorithm, Algorithm] = {
-    "BLAKE3": Algorithm(32, blake3, ()),
-    "CRC32": Algorithm(4, partial(_Crc, crc32, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32),
-    "CRC32C": Algorithm(4, partial(_Crc, crc32c, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32c),
-    "CRC64NVME": Algorithm(8, partial(_Crc, crc64nvme, 8), ("FULL_OBJECT",), combine_crc64nvme),
-    "MD5": Algorithm(16, partial(hashlib.md5, usedforsecurity=False)),
-    "SHA1": Algorithm(20, partial(hashlib.sha1, usedforsecurity=False)),
-    "SHA256": Algorithm(32, hashlib.sha256),
-    "SHA512": Algorithm(64, hashlib.sha512),
+DIGESTS: dict[ChecksumAlgorithm, ChecksumAlgorithmSpec] = {
+    "BLAKE3": ChecksumAlgorithmSpec(32, blake3, ()),
+    "CRC32": ChecksumAlgorithmSpec(4, partial(_Crc, crc32, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32),
+    "CRC32C": ChecksumAlgorithmSpec(4, partial(_Crc, crc32c, 4), ("COMPOSITE", "FULL_OBJECT"), combine_crc32c),
+    "CRC64NVME": ChecksumAlgorithmSpec(8, partial(_Crc, crc64nvme, 8), ("FULL_OBJECT",), combine_crc64nvme),
+    "MD5": ChecksumAlgorithmSpec(16, partial(hashlib.md5, usedforsecurity=False)),
+    "SHA1": ChecksumAlgorithmSpec(20, partial(hashlib.sha1, usedforsecurity=False)),
+    "SHA256": ChecksumAlgorithmSpec(32, hashlib.sha256),
+    "SHA512": ChecksumAlgorithmSpec(64, hashlib.sha512),
     # awscrt also implements XXHash, but holds the GIL while it computes
-    "XXHASH64": Algorithm(8, xxh64),
-    "XXHASH3": Algorithm(8, xxh3_64),
-    "XXHASH128": Algorithm(16, xxh3_128),
+    "XXHASH64": ChecksumAlgorithmSpec(8, xxh64),
+    "XXHASH3": ChecksumAlgorithmSpec(8, xxh3_64),
+    "XXHASH128": ChecksumAlgorithmSpec(16, xxh3_128),
 }
 """All supported checksum algorithms. The S3 API derives its headers, trailers, XML elements and errors from this
 table."""

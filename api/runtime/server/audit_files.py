@@ -43,7 +43,7 @@ _COMPARED_BYTES = 4 * KIB
 _LINE_START = b'{"time":"'
 
 
-class _CopyState(NamedTuple):
+class _LogCopyState(NamedTuple):
     """The state of one copy of the audit log: the time in its last line, and the sizes of its files, with the current
     file first."""
 
@@ -69,7 +69,7 @@ class AuditFiles:
     def needs_catch_up(self) -> bool:
         """Whether a copy may be missing lines, so that `append` should be called to update it. Does not access the
         drives."""
-        self._current &= (copies := {*self._copy_paths()})
+        self._current &= (copies := {*self._log_copy_paths()})
         return copies != self._current and time.monotonic() >= self._retry_at
 
     def append(self, lines: bytes) -> None:
@@ -83,12 +83,12 @@ class AuditFiles:
         with open(Path(self._base, RUN_NAME, f"{self._file.name}.lock"), "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # the extra processes of a node share its files
             previous, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
-            states = self._access_in_parallel(copies := self._copy_paths() or [self._file], _read_copy_state)
+            states = self._access_in_parallel(copies := self._log_copy_paths() or [self._file], _read_copy_state)
             latest = max(states, key=lambda file: (file in previous, states[file].last_time, sum(states[file].sizes)))
             up_to_date = [file for file in states if states[file] == states[latest]]
             with suppress(OSError):
                 caught_up = self._access_in_parallel(
-                    states.keys() - up_to_date, partial(_catch_up, latest=latest), waits_for_first=False
+                    states.keys() - up_to_date, partial(_sync_log_copy, latest=latest), waits_for_first=False
                 )
                 up_to_date += [file for file in caught_up if caught_up[file] == states[latest]]
             self._current = {
@@ -97,7 +97,7 @@ class AuditFiles:
             if len(self._current) == len(copies):
                 self._retry_at = 0.0
 
-    def _copy_paths(self) -> list[Path]:
+    def _log_copy_paths(self) -> list[Path]:
         folders = server_folders(self._base) if self.has_copies else ()
         return [Path(one.path, self._directory, self._file.name) for one in folders if one.works]
 
@@ -142,7 +142,7 @@ def _size_or_zero(file: Path) -> int:
     return 0
 
 
-def _read_copy_state(file: Path) -> _CopyState:
+def _read_copy_state(file: Path) -> _LogCopyState:
     """Return the state of one copy of the audit log.
 
     Raises OSError if the server's folder is missing, so that no line is written to a mount point whose drive is not
@@ -152,7 +152,7 @@ def _read_copy_state(file: Path) -> _CopyState:
         raise FileNotFoundError(
             errno.ENOENT, f"the server's directory that should contain {file} is empty; check that its drive is mounted"
         )
-    return _CopyState(
+    return _LogCopyState(
         _last_line_time(file), tuple(_size_or_zero(_rotated_path(file, number)) for number in range(FILES_KEPT))
     )
 
@@ -183,7 +183,7 @@ def _is_prefix_of(file: Path, other: Path) -> bool:
     return size <= _size_or_zero(other) and _read_at(file, start, size - start) == _read_at(other, start, size - start)
 
 
-def _catch_up(file: Path, latest: Path) -> _CopyState:
+def _sync_log_copy(file: Path, latest: Path) -> _LogCopyState:
     """Update one copy of the audit log to match the most recent copy, `latest`, and return its new state."""
     file.parent.mkdir(mode=0o700, exist_ok=True)
     sources = [_rotated_path(latest, number) for number in range(FILES_KEPT)]

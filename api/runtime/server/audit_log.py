@@ -29,7 +29,7 @@ from cluster.config import AUDIT_TOKEN_USER, AuditConfig
 from cluster.errors import Refused, Unavailable
 from cluster.idle import sleep_while_idle
 from cluster.log import get_logger
-from cluster.tasks import move_on_after_running
+from cluster.tasks import move_on_after_unfrozen_time
 from cluster.text import plural, printable_json
 
 QUEUE_MAX = 10_000
@@ -219,7 +219,7 @@ class _Destination:
                 await trio.sleep(pause_s or BATCH_S)
                 pause_s = await self._flush()
         finally:
-            with move_on_after_running(1, shield=True):
+            with move_on_after_unfrozen_time(1, shield=True):
                 await self._flush()
             if left := len(self._pending) + len(self._queue) + self._unconfirmed:
                 _log.warning(

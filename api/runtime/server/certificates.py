@@ -11,7 +11,7 @@ from cluster.log import get_logger
 _log = get_logger("http")
 
 
-class Certificate:
+class ReloadingCertificate:
     """A TLS certificate and key that are reloaded from their files. Open connections keep the certificate that they
     started with.
 
@@ -50,13 +50,13 @@ class Certificate:
         return [_file_version(file) for file in self._files if file]
 
 
-def _load_additional_certificates(main: Path) -> dict[str, Certificate]:
+def _load_additional_certificates(main: Path) -> dict[str, ReloadingCertificate]:
     """Return the additional certificates in the subdirectories next to the main certificate, by DNS name.
 
     This is the layout of MinIO's certificate directory, which has one subdirectory for each additional certificate and
     key.
     """
-    found: dict[str, Certificate] = {}
+    found: dict[str, ReloadingCertificate] = {}
     for file in sorted(main.parent.glob("[!.]*/public.crt")) if main.name == "public.crt" else ():
         from cryptography import x509  # imported late to save memory in every API process
 
@@ -64,7 +64,7 @@ def _load_additional_certificates(main: Path) -> dict[str, Certificate]:
             try:
                 extensions = x509.load_pem_x509_certificate(file.read_bytes()).extensions
                 names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-                pair = Certificate(str(file), str(key), is_main=False)
+                pair = ReloadingCertificate(str(file), str(key), is_main=False)
             except (OSError, ValueError, Refused, x509.ExtensionNotFound) as error:
                 _log.warning("certificate_not_used", file=str(file), reason=str(error))
             else:

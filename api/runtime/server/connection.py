@@ -135,7 +135,7 @@ class Connection:
                         await stream.send_eof()
         finally:
             self.connections.discard(self, address)
-            self.connections.unclaim(self.caller)
+            self.connections.uncount_for_caller(self.caller)
 
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
@@ -146,7 +146,7 @@ class Connection:
         """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
 
-    def try_shed(self) -> bool:
+    def should_close_to_shed_load(self) -> bool:
         """Return whether to close this connection to shed load, and if so, subtract it from `Connections.surplus`.
 
         A connection is kept if its client has already sent another request. A new connection may be about to close
@@ -256,7 +256,7 @@ class Connection:
         self._reads_left = self._reads_left - 1 if len(data) == stream.read_bytes else 0
         return data
 
-    def put_back(self, data: bytes) -> None:
+    def return_to_buffer(self, data: bytes) -> None:
         """Return bytes that belong to the next request to the buffer."""
         self.buffer[:0] = data
 
@@ -307,9 +307,9 @@ class _Exchange:
     def claim_connection(self, caller: str) -> None:
         connection = self._connection
         if caller != connection.caller:
-            connection.connections.unclaim(connection.caller)
+            connection.connections.uncount_for_caller(connection.caller)
             connection.caller = ""
-            if (error := connection.connections.claim(caller, self.peer)) is not None:
+            if (error := connection.connections.count_for_caller(caller, self.peer)) is not None:
                 self.close = True
                 raise error
             connection.caller = caller
@@ -338,7 +338,7 @@ class _Exchange:
         elif not (data := await self._connection.read_more(self._left, until)):
             return None
         if len(data) > self._left:
-            self._connection.put_back(data[self._left :])
+            self._connection.return_to_buffer(data[self._left :])
             data = data[: self._left]
         self._left -= len(data)
         self.body_read = not self._left
@@ -370,7 +370,7 @@ class _Exchange:
         self._in_chunks = left is None and self._minor > 0  # in HTTP/1.0 closing the connection ends the body
         self.close = self.close or not self.body_read or self._connection.stopping.is_set()
         if self._connection.connections.surplus and not self.close:
-            self.close = self._connection.try_shed()
+            self.close = self._connection.should_close_to_shed_load()
         if length is not None:
             headers += (("content-length", str(length)),)
         elif self._in_chunks:

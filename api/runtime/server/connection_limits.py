@@ -23,7 +23,7 @@ from api.runtime.http.messages import Response
 from api.runtime.server.http1 import approximate_scope, encode_closing_response
 from api.runtime.server.sockets import AcceptedConnection
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.fairness import is_within_share
+from cluster.fairness import is_within_fair_share
 from cluster.idle import sleep_until_poll
 from cluster.limits import KIB, Limits
 from cluster.local.public import KEY_PASSWORD_VARIABLE
@@ -118,7 +118,7 @@ class StallTracker:
         del self._waiting[sending]
         self._stalled.pop(sending, None)
 
-    def check(self) -> None:
+    def detect_stalls_and_enforce_limits(self) -> None:
         """Mark stalled clients, and close connections that exceed a limit."""
         limits, now = self._limits, trio.current_time()
         for sending, since in list(self._waiting.items()):
@@ -232,7 +232,7 @@ class Connections:
         if not self._addresses[address]:
             del self._addresses[address]
 
-    def claim(self, caller: str, address: str) -> TrilithError | None:
+    def count_for_caller(self, caller: str, address: str) -> TrilithError | None:
         """Count an open connection towards a caller's share of the connection limits. Return an error instead if the
         share is exhausted.
 
@@ -243,12 +243,12 @@ class Connections:
             ("connections_per_address_max", self.limits.connections_per_address_max, self._addresses[address]),
         ):
             others = max(0, used - 1 - len(self.stalls))
-            if not is_within_share(caller, min(self._callers[caller], others), max(1, most - others)):
+            if not is_within_fair_share(caller, min(self._callers[caller], others), max(1, most - others)):
                 return _connection_limit_error(name, most)
         self._callers[caller] += 1
         return None
 
-    def unclaim(self, caller: str) -> None:
+    def uncount_for_caller(self, caller: str) -> None:
         """Stop counting a connection towards a caller's share. Does nothing if `caller` is empty."""
         if left := self._callers.pop(caller, 1) - 1:
             self._callers[caller] = left
@@ -270,7 +270,7 @@ class Connections:
             for connection in self.open:
                 if connection.overdue_at < now:
                     connection.close_overdue()
-            self.stalls.check()
+            self.stalls.detect_stalls_and_enforce_limits()
             if len(self.open) > 1:
                 self.checked.unpark_all()
 

@@ -49,7 +49,7 @@ class TrustedProxies:
         self._like_minio = like_minio
         self._hop = lru_cache(maxsize=256)(self._parse_hop)
 
-    def origin(self, peer: str, scheme: str, headers: Mapping[str, str]) -> Origin:
+    def resolve_client(self, peer: str, scheme: str, headers: Mapping[str, str]) -> Origin:
         """Return the client's address, its scheme and the untrusted claimed addresses, for a request received from
         `peer`."""
         if not self._networks and headers.keys().isdisjoint(CLIENT_HEADERS):

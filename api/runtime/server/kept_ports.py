@@ -2,7 +2,7 @@
 
 The process re-executes itself and inherits its listening sockets. Meanwhile, new connections wait in the listen
 backlog. So the next request of a script is not refused, and is served with the new settings. The first API process of a
-server inherits its object port from the supervisor in the same way (`cluster.ports.EarlyPort`).
+server inherits its object port from the supervisor in the same way (`cluster.ports.StartupListenSocket`).
 
 SIGURG requests such a restart. That signal is ignored by default, so it does not terminate a process that is still
 starting.
@@ -60,7 +60,7 @@ def has_kept_ports() -> bool:
     return bool(_kept)
 
 
-def restart_if_ports_kept() -> None:
+def reexec_if_ports_kept_open() -> None:
     """If `keep_ports_open` has kept any ports, re-execute this process's command line with the same pid. Raises OSError
     if the exec fails."""
     if _kept:

@@ -10,7 +10,7 @@ import trio
 
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
-from cluster.process import keep_freed_memory
+from cluster.process import make_malloc_retain_freed_memory
 from cluster.tasks import split_into_waits
 
 _log = get_logger("api")
@@ -29,7 +29,7 @@ def tune_memory_management() -> None:
     The allocator keeps freed memory in the process, because page faults dominate the cost of buffers. Python's garbage
     collector skips the objects that exist by now, because they last as long as the process.
     """
-    keep_freed_memory()
+    make_malloc_retain_freed_memory()
     gc.collect()
     gc.freeze()
     gc.set_threshold(20_000, 20, 50)

@@ -142,7 +142,7 @@ class ObjectPort:
         deadline_s: float,
         places: RequestSlots | None = None,
         audit: Callable[[Request, int, str], object] = lambda _build_request, _status, _code: None,
-        origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.origin,
+        origin: Callable[[str, str, Mapping[str, str]], Origin] = _NO_PROXIES.resolve_client,
         admit: Callable[[Request], Awaitable[Request]] | None = None,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,

@@ -10,7 +10,7 @@ import socket
 import trio
 
 from api.runtime.http.ports import PortName
-from api.runtime.server.certificates import Certificate
+from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.sockets import Listener, bind
 from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
@@ -60,7 +60,7 @@ async def open_public_port(
     state = workers.add(f"{name}_{_WORKER}")  # so that the status shows a failure
     while True:
         try:
-            context = Certificate(str(folder / CERTIFICATE), str(folder / KEY)).context
+            context = ReloadingCertificate(str(folder / CERTIFICATE), str(folder / KEY)).context
             bound = bind(join_listen(host, port), shared=True)
         except Refused as error:
             if error.code != logged:

@@ -59,9 +59,9 @@ class RequestLimit:
                 await read()
             except TrilithError:
                 continue
-            self.adapt(trio.current_time() - began - disk_delay_s(), in_flight())
+            self.adjust_to_latency(trio.current_time() - began - disk_delay_s(), in_flight())
 
-    def adapt(self, read_s: float, in_flight: int) -> None:
+    def adjust_to_latency(self, read_s: float, in_flight: int) -> None:
         """Lower or raise the limit, given that a metadata read took `read_s` seconds."""
         before = self.requests_max
         if read_s > self._slow_s:

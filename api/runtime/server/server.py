@@ -23,7 +23,7 @@ from api.runtime.server.exchanges import Exchange
 from api.runtime.server.hypercorn_server import hypercorn_handler
 from api.runtime.server.kept_ports import has_kept_ports
 from api.runtime.server.sockets import Listener
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.ports import BACKLOG
@@ -84,9 +84,10 @@ async def serve(
                 if (size := memory_budget.socket_buffer_bytes(len(connections.open) + 1)) is not None:
                     stream.limit_buffers(size)
                 await handle(stream)
-        except BaseException as error:  # noqa: BLE001 - `contain_error` re-raises the exceptions that must propagate
+        # `log_or_reraise_connection_error` re-raises the exceptions that must propagate.
+        except BaseException as error:  # noqa: BLE001
             client.close()
-            contain_error(error, expected=CLIENT_ERRORS)
+            log_or_reraise_connection_error(error, expected=CLIENT_ERRORS)
 
     def accept_pending(listener: Listener, most: int) -> None:
         arrivals = listener.accept_pending(most)

@@ -6,7 +6,7 @@ from typing import Literal
 import msgspec
 import trio
 
-from cluster.waits import Pressure
+from cluster.waits import ResourcePressure
 
 FAILING_S = 10.0
 """How long a worker's consecutive errors must last before the worker counts as failing. It is longer than an election
@@ -112,7 +112,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     lost: LostObjects | None = None
     started_s: float = 0.0
     """The start time of an API process, as Unix time on the process's own clock."""
-    pressure: Pressure | None = None
+    pressure: ResourcePressure | None = None
     joining: str = ""
     """The address of an API process's host while that host is joining the cluster, and otherwise empty."""
     alerts: bytes = b""

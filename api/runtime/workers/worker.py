@@ -112,7 +112,7 @@ def record_progress(pause_s: float = 0.0) -> None:
             step.state.record_success()
 
 
-def record_round_completed() -> None:
+def record_iteration_completed() -> None:
     """Record that a worker step that runs indefinitely, supervising long-running tasks, has completed one iteration of
     its loop."""
     if step := _current_step.get():

@@ -14,14 +14,20 @@ from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.envelope import Recipient
 from api.steward.host_sync.items import SETTING_PREFIX, item_files, read_item
-from api.steward.host_sync.registration import SyncState, change_registry, own_peer_check, own_sponsor, read_sync_state
+from api.steward.host_sync.registration import (
+    SyncState,
+    change_registry,
+    own_peer_check,
+    own_registry_signer,
+    read_sync_state,
+)
 from api.steward.host_sync.sharing import (
     apply_shared_items,
     decrypt_shared_items,
     deferred_changes,
-    forget_items,
+    forget_applied_versions,
     items_from_fork,
-    own_recipient,
+    own_decryption_key,
     share_items,
 )
 from api.steward.host_sync.survey import SERVER_ROLES, collect_node_keys
@@ -35,7 +41,7 @@ from cluster.local.settings import setting_keys
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, collect_host_keys, reload_config
 from cluster.node_keys.peer_check import read_node_key
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_keys_in_use
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_host_keys_replaced
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
@@ -77,7 +83,7 @@ class HostSync:
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep this host in sync until cancelled. If the cluster has several hosts, run one short round before
         reporting as started."""
-        if len(own_peer_check(self._config).current().recipients) > 1:
+        if len(own_peer_check(self._config).current_registry().recipients) > 1:
             # After an error, the worker started below retries immediately.
             with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):
                 await self._step()
@@ -115,7 +121,7 @@ class HostSync:
             if synced.registry.enforced and state in synced.hosts and not (state.problem or state.differing):
                 self._settled = inputs, trio.current_time()
         if not synced.registry.enforced and trio.current_time() >= self._survey_at:
-            await collect_node_keys(config, meta, self._me, own_sponsor(config))
+            await collect_node_keys(config, meta, self._me, own_registry_signer(config))
             self._survey_at = trio.current_time() + SURVEY_S
 
     async def _own_keys(self) -> tuple[HostKeys, Recipient]:
@@ -125,7 +131,7 @@ class HostSync:
         # Also collect the keys again if they lack an address, since the host name may not have resolved earlier.
         if self._own is None or self._own[0] != version or not self._own[1].address:
             self._own = await trio.to_thread.run_sync(
-                lambda: (version, collect_host_keys(config), own_recipient(config))
+                lambda: (version, collect_host_keys(config), own_decryption_key(config))
             )
         return self._own[1:]
 
@@ -143,11 +149,13 @@ class HostSync:
         keys = [*(own.keys if registry.enforced else clients), NodeKey(clients[0].name, RECIPIENT, recipient.public)]
         if (registry.signature, keys, host) == self._registered:
             return False
-        sponsor = own_sponsor(self._config)
-        if with_keys_in_use(registry, host, keys, sponsor) == registry:
+        sponsor = own_registry_signer(self._config)
+        if with_host_keys_replaced(registry, host, keys, sponsor) == registry:
             self._registered = (registry.signature, keys, host)
             return False
-        await change_registry(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
+        await change_registry(
+            self._config, self._meta, lambda before: with_host_keys_replaced(before, host, keys, sponsor)
+        )
         return True
 
     async def _discard_fork_versions(self, synced: SyncState, items: dict[str, bytes]) -> set[str]:
@@ -168,7 +176,7 @@ class HostSync:
         unshared = {name for name in names - items.keys() if _can_share(config, name)}
         if names - unshared:
             _log.warning("shared_files_of_a_fork", items=sorted(names - unshared))
-            await trio.to_thread.run_sync(forget_items, config, names - unshared)
+            await trio.to_thread.run_sync(forget_applied_versions, config, names - unshared)
         return unshared
 
     async def _sync_shared_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:

@@ -16,9 +16,9 @@ from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE, CLUSTER_KEY, HOST_FILES
 from cluster.identity import read_cluster_keys
-from cluster.local.address import apply_address_change, find_local_servers
+from cluster.local.address import apply_address_change, find_local_address_and_nodes
 from cluster.local.hosts import AddressChange
-from cluster.local.public import extend_validity_if_due, is_renewal_of
+from cluster.local.public import is_renewal_of, renew_certificate_if_due
 from cluster.local.settings import change_settings, setting_value, use_public_certificate
 from cluster.sealing import ClusterKeys, key_id
 
@@ -81,7 +81,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     if values:
         mark_processes_outdated(config, change_settings(config, values, write=True))
     if CERTIFICATE in items:  # renew it if due: it may have been shared long ago, or by an earlier release
-        extend_validity_if_due(config.path(config.identity.tls))
+        renew_certificate_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
         item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
         mark_processes_outdated(config, use_public_certificate(config))
@@ -89,7 +89,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
 
 def _apply_address_change(config: Config, change: AddressChange) -> None:
     # Ignore this host's own change, because it may have moved again since.
-    is_own = any(node.name in change.nodes for node in find_local_servers(config)[1])
+    is_own = any(node.name in change.nodes for node in find_local_address_and_nodes(config)[1])
     if change.cluster_id == config.cluster_id and not is_own:
         after = apply_address_change(config, change)
         if after.chunkd != config.chunkd:  # members need no restart: running processes find them through the log

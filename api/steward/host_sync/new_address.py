@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from api.core.data.space import disks_in_use
 from api.steward.host_sync.items import ADDRESS_PREFIX, SETTING_PREFIX, read_item
 from api.steward.host_sync.registration import change_registry, read_sync_state
-from api.steward.host_sync.sharing import apply_shared_items, decrypt_shared_items, own_recipient, share_items
+from api.steward.host_sync.sharing import apply_shared_items, decrypt_shared_items, own_decryption_key, share_items
 from cluster.config import Config
 from cluster.errors import suppress_refused
 from cluster.host_files import CERTIFICATE
@@ -71,12 +71,12 @@ async def _share_address_change(config: Config, meta: Metadata, change: AddressC
     host's nodes in their configurations."""
     if (synced := await read_sync_state(config, meta)) is None:
         return
-    recipient = await trio.to_thread.run_sync(own_recipient, config)
+    recipient = await trio.to_thread.run_sync(own_decryption_key, config)
 
     def updated_items() -> dict[str, bytes]:
         apply_shared_items(config, synced.files, recipient)  # first apply the changes made while this host was offline
         items = {ADDRESS_PREFIX + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
-        if public.has_public_ca(folder := config.path(config.identity.tls)):
+        if public.has_own_client_facing_ca(folder := config.path(config.identity.tls)):
             public.add_certificate_names(folder, [change.address])
             items[CERTIFICATE] = read_item(config, CERTIFICATE)
         if (

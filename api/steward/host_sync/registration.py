@@ -46,11 +46,11 @@ def own_peer_check(config: Config) -> PeerCheck:
     return peer_check_in(config.path(config.identity.tls), config.cluster_id)
 
 
-def own_sponsor(config: Config) -> RegistrySigner:
+def own_registry_signer(config: Config) -> RegistrySigner:
     """Return the key with which this host signs registry changes, preferring one that the other hosts already trust.
     Raises Refused (BadKeys) if it cannot be read."""
     folder = config.path(config.identity.tls)
-    keys = [entry.key for entry in own_peer_check(config).current().active if entry.key.role != CHUNK_DAEMON]
+    keys = [entry.key for entry in own_peer_check(config).current_registry().active if entry.key.role != CHUNK_DAEMON]
     name = next((key.name for key in keys if key == read_node_key(folder, key.name)), None)
     file = folder / f"{name or choose_operator_node(config)}.key"
     try:
@@ -68,7 +68,7 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     if not uses_tcp(config):
         return None
     check = own_peer_check(config)
-    known = check.current()
+    known = check.current_registry()
     version = last.version if last is not None and last.registry == known else 0
     found = await MetaCalls(meta, config.timings).read_or_default(GetNodeKeys(known.signature, version), None)
     if found is None or found.level < NODE_KEYS_LEVEL:
@@ -78,7 +78,9 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
     # This host already had the registry `known` before the read began. So unless the registry that was read has a
     # higher revision, the two must be equal; otherwise `known` is forged.
-    await check.adopt(registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None)
+    await check.adopt_registry(
+        registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None
+    )
     return SyncState(registry, found.files, found.hosts, found.version)
 
 
@@ -96,14 +98,14 @@ async def change_registry(config: Config, meta: Metadata, change: Callable[[Regi
         changed = change(synced.registry)
         if changed == synced.registry:
             return changed
-        changed = own_sponsor(config).sign_next_revision(changed)
+        changed = own_registry_signer(config).sign_next_revision(changed)
         try:
             await MetaCalls(meta, config.timings).commit(SetRegistry(changed))
         except Refused as error:
             if error.code != "TrustChanged" or (attempts := attempts + 1) == COMMIT_ATTEMPTS:
                 raise
         else:
-            await own_peer_check(config).adopt(changed)
+            await own_peer_check(config).adopt_registry(changed)
             return changed
     return None
 
@@ -118,7 +120,7 @@ async def register_keys(config: Config, meta: Metadata, host: str, certificates:
     def add(registry: Registry) -> Registry:
         if any(registry.is_revoked(key) for key in keys):
             raise Refused("LockedOut", f"these keys of {host} were revoked; join again with an empty folder")
-        return with_keys_added(registry, host, keys, own_sponsor(config))
+        return with_keys_added(registry, host, keys, own_registry_signer(config))
 
     return encode_registry(await change_registry(config, meta, add) or Registry(config.cluster_id))
 

@@ -70,7 +70,7 @@ def _lock_shared_files(config: Config) -> Iterator[None]:
         yield
 
 
-def own_recipient(config: Config) -> Recipient:
+def own_decryption_key(config: Config) -> Recipient:
     """Return the key with which this host decrypts the shared files.
 
     The key is stored next to the cluster key if possible. Together with the members' database it reveals the cluster
@@ -171,7 +171,7 @@ def items_from_fork(config: Config, files: SharedFiles, items: Mapping[str, byte
     ]
 
 
-def forget_items(config: Config, names: Collection[str]) -> None:
+def forget_applied_versions(config: Config, names: Collection[str]) -> None:
     """Forget which versions of these shared items (settings and files) this host has applied, so that
     `apply_shared_items` writes them again.
 
@@ -222,7 +222,7 @@ async def renew_certificate(config: Config) -> float:
 
     def renew() -> None:
         with _lock_shared_files(config):
-            public.extend_validity_if_due(folder)
+            public.renew_certificate_if_due(folder)
 
     if ((folder := config.path(config.identity.tls)) / public.CA_KEY).exists():
         await trio.to_thread.run_sync(renew)

@@ -93,7 +93,7 @@ class LocatedChunk:
             return disks.zones.is_stored_durably(chunk.scheme, chunk.file_holders)
         return not disks.zones.has_avoidable_zone_sharing(chunk.scheme, chunk.holders)
 
-    def is_fragile(self, zones: Zones, absent: Set[bytes]) -> bool:
+    def is_vulnerable_to_zone_loss(self, zones: Zones, absent: Set[bytes]) -> bool:
         """Return whether the chunk is an erasure-coded stripe that is readable, but would not survive the loss of a
         zone."""
         if not self.chunk.fragments or self.expected_redundancy().state == "lost":

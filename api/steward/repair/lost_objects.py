@@ -100,7 +100,7 @@ class LostObjectSearch:
         references = await self._find_lost_objects(chunks)
         rests_until = trio.current_time() + PAUSE_PER_SEARCH * (trio.current_time() - began)
         if references < (max(self._lost_in_last_scan, len(self._lost)) if last.references is None else last.references):
-            await self._dereference()
+            await self._release_deleted_references()
             self._request_replica_scan()
         self._last = _Search(chunks, revision, references, rests_until)
 
@@ -144,7 +144,7 @@ class LostObjectSearch:
         self._nodes.workers.lost = found
         return references
 
-    async def _dereference(self) -> None:
+    async def _release_deleted_references(self) -> None:
         """Remove the chunk references of deleted objects now. Their chunks count as lost until then, and garbage
         collection would remove the references only later."""
         more = True

@@ -16,7 +16,7 @@ from api.core.data.nodes import Nodes
 from api.runtime.workers.worker import record_progress
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import ReplicaManager
-from api.steward.repair.scan_totals import sum_tallies
+from api.steward.repair.scan_totals import sum_scan_counts
 from api.steward.repair.scanner import Scanner, first_page_query
 from cluster.backoff import Backoff
 from cluster.errors import Refused
@@ -112,15 +112,15 @@ class RepairProgressTracker:
         step = self.now.step if scan.disks else scan.step
         self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
         self._recorded_tally = ScanTally()
-        if self._on_shared and not cursor and (scan.number or await self._is_large(scan, disks)):
+        if self._on_shared and not cursor and (scan.number or await self._is_worth_sharing(scan, disks)):
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
-            self._recorded_tally = (await self._read_slices(number))[0]
+            self._recorded_tally = (await self._read_shared_scan_progress(number))[0]
             await self.save(scan=replace(scan, number=number))
             # The scan was stored, so the feature level lets the stewards divide it among themselves.
             if self.now.scan is not None:
                 await self._nodes.space.read(since=trio.current_time())
                 self._on_shared()
-                return await self._await_slices(number, disks)
+                return await self._wait_for_shared_scan(number, disks)
         elif scan.step != "counting":
             await self.save()
         return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
@@ -136,7 +136,7 @@ class RepairProgressTracker:
             self._is_scanning_disks = False
         return found
 
-    async def _is_large(self, scan: RepairScan, disks: DiskSet) -> bool:
+    async def _is_worth_sharing(self, scan: RepairScan, disks: DiskSet) -> bool:
         """Return whether a scan is worth sharing among the stewards, because it has several pages or much data to
         decode."""
         page = await self._meta.read(first_page_query(scan, disks))
@@ -145,7 +145,7 @@ class RepairProgressTracker:
 
     async def _scan_alone(self, scan: RepairScan, disks: DiskSet, part: SliceScan) -> ScanTally:
         async def checkpoint() -> None:
-            self._record_tally(part.tally)
+            self._update_from_scan_counts(part.tally)
             await self.check_disks_unchanged(disks)
             # Only an unfiltered scan of all chunks can be resumed from the stored step and cursor.
             if scan.chunks == "all" and scan.spare_max is None:
@@ -153,35 +153,35 @@ class RepairProgressTracker:
             if part.tally.chunks:
                 await self._save_if_due()
 
-        layout = HardwareLayout.of(await self._nodes.space.read(), self._nodes)
+        layout = HardwareLayout.from_registered_disks(await self._nodes.space.read(), self._nodes)
         await Scanner(self._meta, self._replicas, scan, disks, layout, Share(self.epoch), checkpoint).run([part])
-        self._record_tally(part.tally)
+        self._update_from_scan_counts(part.tally)
         self.change(cursor=b"", scan=None)
         return part.tally
 
-    async def _await_slices(self, number: int, disks: DiskSet) -> ScanTally:
+    async def _wait_for_shared_scan(self, number: int, disks: DiskSet) -> ScanTally:
         polls = 0
         while True:
             polls += 1
             await trio.sleep(_POLL_BACKOFF.delay_after(polls))
-            tally, has_ended = await self._read_slices(number)
+            tally, has_ended = await self._read_shared_scan_progress(number)
             if tally != self._recorded_tally:
                 record_progress()
-            self._record_tally(tally)
+            self._update_from_scan_counts(tally)
             await self.check_disks_unchanged(disks)
             if has_ended or (self._is_scanning_disks and (tally.missing or tally.unanswered)):
                 self.change(scan=None)
                 return tally
             await self._save_if_due()
 
-    async def _read_slices(self, number: int) -> tuple[ScanTally, bool]:
+    async def _read_shared_scan_progress(self, number: int) -> tuple[ScanTally, bool]:
         """Return the combined counts of a scan that is divided among the stewards, and whether all its slices (ranges
         of chunk ids) are finished."""
         found = await self._meta.read_or_default(GetSliceScans(number), None)
         parts = () if found is None else found.slices
-        return sum_tallies([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
+        return sum_scan_counts([part.tally for part in parts]), sum(part.cursor is None for part in parts) == SLICES
 
-    def _record_tally(self, tally: ScanTally) -> None:
+    def _update_from_scan_counts(self, tally: ScanTally) -> None:
         """Update the repair progress from the counts of a running scan. The number of remaining files (`left`) may be
         an estimate, so only a replica scan sets it to 0."""
         self._add_created_files(

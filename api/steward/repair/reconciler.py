@@ -49,7 +49,7 @@ from api.steward.repair.progress import RepairProgressTracker
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import OnSurplus, ReplicaManager, RestoreResult
-from api.steward.repair.scan_totals import add_plan_to_tally
+from api.steward.repair.scan_totals import add_plan_to_scan_counts
 from api.steward.repair.scan_triggers import ReplicaScanTriggers
 from api.steward.repair.shared_scans import SharedScans
 from api.steward.repair.writer_reports import confirm_replica_scan, restore_under_replicated
@@ -150,10 +150,10 @@ class Reconciler:
         self._progress = self._new_progress(epoch)
         self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
         return [
-            Worker("watch_disks", self._watch_nodes, POLL_S),
+            Worker("watch_disks", self._record_daemon_states, POLL_S),
             Worker("repair_all", partial(self._repair_if_due, epoch, _RepairAttempt()), POLL_S),
             Worker("repair_short", self._restore_under_replicated, POLL_S),
-            Worker("repair_reported", self._restore_reported, POLL_S),
+            Worker("repair_reported", self._repair_corrupt_or_missing_replicas, POLL_S),
             Worker("lost_objects", self._find_lost_objects, POLL_S),
         ]
 
@@ -184,7 +184,7 @@ class Reconciler:
     def _wake_share_worker(self) -> None:
         self._scan_shared.set()
 
-    async def _watch_nodes(self) -> float:
+    async def _record_daemon_states(self) -> float:
         self._triggers.record_daemon_states(self._nodes.status())
         return POLL_S
 
@@ -206,7 +206,7 @@ class Reconciler:
                 with suppress_refused("LevelTooLow", "DisksChanged"):
                     await self._meta.commit(RecordUnderReplicated(0, under_replicated, 0, self._progress.epoch))
 
-    async def _restore_reported(self) -> float:
+    async def _repair_corrupt_or_missing_replicas(self) -> float:
         await self.repair_reported()
         return POLL_S
 
@@ -273,7 +273,7 @@ class Reconciler:
     async def _scan_returned_disks(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
         """Scan the files of the disks whose daemons have returned, and schedule a check of all chunks if a file is
         missing."""
-        if self._triggers.is_loading:
+        if self._triggers.is_daemon_still_loading:
             return
         disk_ids, may_continue = self._triggers.begin_disk_scan()
         if not disk_ids:
@@ -357,7 +357,7 @@ class Reconciler:
                 await self._run_search(replace(scan, after_second_failure=is_urgent), disks)
             elif scan is not None:
                 await progress.scan(scan, disks, last.cursor)
-            await self._search_where_needed(space, disks)
+            await self._search_for_chunks_to_repair(space, disks)
             found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
         has_helped = (scan is not None and scan.step != "counting") or progress.now.made > made
         if not found.remaining_work:
@@ -365,7 +365,7 @@ class Reconciler:
         first, before = found.remaining_work, math.inf
         while 0 < found.remaining_work < before:
             before, places_all = found.remaining_work, places_all or found.moving > 0
-            await self._restore_scan_findings(found, disks)
+            await self._restore_chunks_found_by_scan(found, disks)
             if await self._maybe_finish_early(found, disks):
                 return True
             if progress.is_stored:  # skip moves at level 1, where the metadata cannot drop surplus replicas
@@ -386,7 +386,7 @@ class Reconciler:
         if last.disks != disks.identity:
             self._progress.change(draining={})
 
-    async def _search_where_needed(self, space: SpaceInfo, disks: DiskSet) -> None:
+    async def _search_for_chunks_to_repair(self, space: SpaceInfo, disks: DiskSet) -> None:
         """Run the searches for under-replicated chunks and for chunks on draining disks, if a sample shows that they
         would find work.
 
@@ -400,16 +400,16 @@ class Reconciler:
         # A search that is not shared starts over after a second disk failure, and its sample then shows only the second
         # disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
-        while sample := await self._sample_work(search, disks, ignored):
+        while sample := await self._sample_chunks_needing_work(search, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
             await self._run_search(replace(search, after_second_failure=is_repeated or len(failed) > 1), disks)
             if not 0 < (made := self._progress.now.made - before) <= made_max:
                 break
             made_max = made / 2
-        if disks.draining and await self._sample_work(RepairScan("moving", "draining"), disks, 0):
+        if disks.draining and await self._sample_chunks_needing_work(RepairScan("moving", "draining"), disks, 0):
             await self._run_search(RepairScan("moving", "draining"), disks)
 
-    async def _sample_work(self, scan: RepairScan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
+    async def _sample_chunks_needing_work(self, scan: RepairScan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
         """Return a sample of the chunks that a search would work on, or an empty list if the search would create at
         most `ignored` files.
 
@@ -447,7 +447,7 @@ class Reconciler:
         left = left_bytes = fragile = 0.0
         draining = defaultdict[bytes, float](float)
         for (one, plan), (chunk, weight) in zip(plans, sample, strict=True):
-            fragile += weight * one.is_fragile(disks.zones, disks.absent)
+            fragile += weight * one.is_vulnerable_to_zone_loss(disks.zones, disks.absent)
             for disk_id in sorted(disks.draining.intersection(chunk.holders)) if scan.step == "moving" else ():
                 draining[disk_id] += weight
             if (plan.lacking or scan.step == "moving") and one.expected_redundancy(disks.absent).state != "lost":
@@ -463,7 +463,7 @@ class Reconciler:
             draining=now.draining | {disk_id: round(chunks) for disk_id, chunks in draining.items()},
         )
 
-    async def _restore_scan_findings(self, found: ScanTally, disks: DiskSet) -> None:
+    async def _restore_chunks_found_by_scan(self, found: ScanTally, disks: DiskSet) -> None:
         """Restore the under-replicated chunks that a replica scan has found, starting with those closest to loss.
 
         Each group of equal risk needs another scan, unless the replica scan has kept all its ids.
@@ -580,7 +580,7 @@ class Reconciler:
             assumed = (file.there - file.confirmed for one in located for file in one.files)
             found.unanswered = sorted({*found.unanswered}.union(*assumed))
             for one, plan in self._replicas.plan(located, disks):
-                add_plan_to_tally(found, one, plan, disks.absent, len(names))
+                add_plan_to_scan_counts(found, one, plan, disks.absent, len(names))
         return found
 
     async def _report_under_replicated(self, found: ScanTally) -> None:

@@ -20,7 +20,7 @@ from api.steward.repair.located import LocatedChunk, LocatedFile
 from api.steward.repair.rebuild import QuarantinedReplicas
 from api.steward.repair.repair import OnMade, Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
-from api.steward.repair.spreading import plan_spread
+from api.steward.repair.spreading import plan_repair_on_temporary_disks
 from api.steward.repair.stripe_plan import plan_chunk
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
@@ -142,7 +142,9 @@ class ReplicaManager:
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
         nearly_full = {disk_id for disk_id, status in states.items() if status is not None and status.nearly_full}
         with_free_space = able - nearly_full
-        plans = ((one, plan_spread(one, disks, with_free_space) if spread else None) for one in located)
+        plans = (
+            (one, plan_repair_on_temporary_disks(one, disks, with_free_space) if spread else None) for one in located
+        )
         return [(one, plan or plan_chunk(one, disks, able, nearly_full)) for one, plan in plans]
 
     async def restore(

@@ -12,7 +12,9 @@ from metaraft.protocol.scans import ScanTally
 _COUNTER_FIELDS = [name for name, default in asdict(ScanTally()).items() if default == 0]
 
 
-def add_plan_to_tally(tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, absent: Set[bytes], names_max: int) -> None:
+def add_plan_to_scan_counts(
+    tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, absent: Set[bytes], names_max: int
+) -> None:
     """Add the work that a chunk's repair plan requires to the counters of a scan. `names_max` limits the number of
     chunk ids that `ScanTally.names` lists for each level of remaining redundancy."""
     files = size = 0
@@ -32,7 +34,7 @@ def add_plan_to_tally(tally: ScanTally, one: LocatedChunk, plan: ChunkPlan, abse
         names.append(one.chunk.row_id)
 
 
-def sum_tallies(tallies: Sequence[ScanTally]) -> ScanTally:
+def sum_scan_counts(tallies: Sequence[ScanTally]) -> ScanTally:
     """Return the sum of the counters of several scans that cover different chunks."""
     combined = ScanTally(**{name: sum(getattr(one, name) for one in tallies) for name in _COUNTER_FIELDS})
     combined.by_spare = dict(sum((Counter(one.by_spare) for one in tallies), Counter[int]()))

@@ -101,7 +101,7 @@ class ReplicaScanTriggers:
         return not (self._changed or self._has_unrepaired or self._unfinished)
 
     @property
-    def is_loading(self) -> bool:
+    def is_daemon_still_loading(self) -> bool:
         """Whether a daemon that has returned is still listing its chunks, so that its disk cannot be scanned yet."""
         return not self._loading.isdisjoint(self._returned)
 

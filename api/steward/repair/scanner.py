@@ -24,7 +24,7 @@ from api.runtime.workers.worker import record_progress
 from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import ReplicaManager
-from api.steward.repair.scan_totals import add_plan_to_tally
+from api.steward.repair.scan_totals import add_plan_to_scan_counts
 from cluster.limits import MIB
 from cluster.tasks import open_first_error_nursery
 from metaraft.protocol.calls import MetaCalls
@@ -109,29 +109,29 @@ class Scanner:
         """
         if self._scan.step == "counting":
             for part in parts:
-                await (self._check_disks_in_slice if self._scan.disks else self._tally_slice)(part)
+                await (self._check_disks_in_slice if self._scan.disks else self._count_repair_work_in_slice)(part)
             return
         async with open_first_error_nursery() as nursery:
             if self._scan.after_second_failure:
                 ended = trio.Event()
-                nursery.start_soon(self._restore_urgent, parts, ended)
+                nursery.start_soon(self._restore_most_endangered_chunks, parts, ended)
                 with trio.move_on_after(HEAD_START_S):
                     await ended.wait()
             await self._repair_slices(parts, self._query, is_urgent=False)
 
-    async def _restore_urgent(self, parts: Sequence[SliceScan], ended: trio.Event) -> None:
+    async def _restore_most_endangered_chunks(self, parts: Sequence[SliceScan], ended: trio.Event) -> None:
         from_start = [replace(part, cursor=b"") for part in parts]
         await self._repair_slices(from_start, replace(self._query, lacking=2), is_urgent=True)
         ended.set()
 
-    async def _tally_slice(self, part: SliceScan) -> None:
+    async def _count_repair_work_in_slice(self, part: SliceScan) -> None:
         disks, tally = self._disks, part.tally
         while part.cursor is not None:
             page = await self._read_page(self._query, part, part.cursor)
             located, plans = await self._locate_and_plan(page, part)
             for one, plan in plans:
-                add_plan_to_tally(tally, one, plan, disks.absent, _limit_for_slice(REMEMBERED_IDS_MAX, part))
-                tally.fragile += one.is_fragile(disks.zones, disks.absent)
+                add_plan_to_scan_counts(tally, one, plan, disks.absent, _limit_for_slice(REMEMBERED_IDS_MAX, part))
+                tally.fragile += one.is_vulnerable_to_zone_loss(disks.zones, disks.absent)
                 for disk_id in sorted(disks.draining.intersection(one.chunk.holders)):
                     tally.draining[disk_id] = tally.draining.get(disk_id, 0) + 1
             assumed = (file.there - file.confirmed for one in located for file in one.files)

@@ -69,7 +69,7 @@ class SharedScans:
 
         disks = self._replicas.current_disks(space)
         await self._replicas.await_daemons(disks)
-        layout = HardwareLayout.of(space, self._nodes)
+        layout = HardwareLayout.from_registered_disks(space, self._nodes)
         with suppress_refused("DisksChanged"):
             await Scanner(self._meta, self._replicas, scan, disks, layout, self._share, checkpoint).run(self._parts)
         await self._save_slices()

@@ -17,7 +17,7 @@ CHOICES_MIN = 4
 copying each file twice."""
 
 
-def plan_spread(one: LocatedChunk, disks: DiskSet, with_free_space: Set[bytes]) -> ChunkPlan | None:
+def plan_repair_on_temporary_disks(one: LocatedChunk, disks: DiskSet, with_free_space: Set[bytes]) -> ChunkPlan | None:
     """Plan a chunk's missing files on temporary targets among `with_free_space`, the disks with enough free space.
     Return None if the normal plan applies."""
     chunk, zone_of = one.chunk, disks.zones.by_disk

@@ -48,7 +48,7 @@ def plan_stripe(
     order = disks.placement_order(stripe, holding | able)
     # Full disks first, since they can only keep the fragment that they have.
     home = sorted(order[: scheme.disks], key=able.__contains__)
-    layout = _fill_home_disks(stripe, counting, home, able)
+    layout = _assign_fragments_to_preferred_disks(stripe, counting, home, able)
     if not disks.zones.is_stored_durably(scheme, layout):
         with_free_space = [disk_id for disk_id in order if disk_id in able and disk_id not in nearly_full]
         for index, disk_id in plan_fragment_puts(disks.zones, scheme, layout, with_free_space) or ():
@@ -69,7 +69,7 @@ def plan_stripe(
     )
 
 
-def _fill_home_disks(
+def _assign_fragments_to_preferred_disks(
     stripe: ListedChunk, counting: _StripeLayout, home: Sequence[bytes], able: Set[bytes]
 ) -> _StripeLayout:
     """Return the disks of each fragment after assigning fragments to the free disks among those on which the stripe

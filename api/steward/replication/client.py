@@ -5,7 +5,7 @@ import threading
 from functools import lru_cache
 from typing import Any
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Response
 from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
@@ -23,7 +23,7 @@ class TargetClient(S3Client):
 
     def __init__(self, target: Target, destination: Destination) -> None:
         url = destination.url.replace("://", f"://{target.bucket}.", 1) if target.virtual_host else destination.url
-        access = Access(url, destination.user, destination.secret, session_token=destination.session_token)
+        access = ConnectionSettings(url, destination.user, destination.secret, session_token=destination.session_token)
         super().__init__(access, region=target.region or DEFAULT_REGION)
         self._target = target
         self._destination = destination

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from api.client.parts import PART_BYTES_MIN
-from api.client.s3 import forwarded_header
+from api.client.s3 import encode_header_for_forwarding
 from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, tagging_header, unexpired_lock
 from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.headers import encryption_headers
@@ -93,7 +93,7 @@ def origin_header_fits(version: Version) -> bool:
     )
 
 
-def simple_metadata_shape(key: str, version: Version) -> tuple[str, ...] | None:
+def content_type_and_metadata_names(key: str, version: Version) -> tuple[str, ...] | None:
     """Return the content type and the user metadata names of a simple version, or None if the version is not simple.
 
     A version is simple if it has nothing else that a store could drop. A key that ends in a slash is not simple,
@@ -124,7 +124,9 @@ def replica_request_headers(version: Version, route: ReplicationRoute, now_ms: f
     else:
         shown.pop(SNOWBALL, None)  # MinIO would extract the replica as an archive, overwriting other keys
     shown.pop(ORIGIN_METADATA_HEADER, None)
-    headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
+    headers = dict(
+        encode_header_for_forwarding(name, value.encode().decode("latin-1")) for name, value in shown.items()
+    )
     if version.tags:
         headers["x-amz-tagging"] = tagging_header(version.tags)
     if route.storage_class:

@@ -31,7 +31,7 @@ waits for the tests."""
 _LOSS_BY_FEATURE = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lock": "lock"}
 
 
-async def examine_target(
+async def probe_target_features(
     target: Target,
     destination: Destination,
     route: ReplicationRoute | None = None,
@@ -42,19 +42,19 @@ async def examine_target(
     Raises Refused or Unavailable if the target cannot be written to.
     """
     route = route or ReplicationRoute(target.name)
-    key, found, warnings = feature_trials.trial_key_for(route.prefix), dict[str, Ability](), list[str]()
+    key, found, warnings = feature_trials.feature_test_key_for(route.prefix), dict[str, Ability](), list[str]()
     with closing(RemoteTarget(target, destination)) as remote, trio.move_on_after(limit_s):
         await remote.probe()
         warnings += filter(None, [await _versioning_warning(remote)])
-        if remote.is_trilith and not remote.keeps_originals:
+        if remote.is_trilith and not remote.keeps_source_ids_and_dates:
             warnings.append(f"replicas get new version ids and dates at the target, because {remote.why_no_originals}")
         try:
-            async with feature_trials.trial_upload(remote, key, {}):
+            async with feature_trials.feature_test_upload(remote, key, {}):
                 found["write"] = Ability("write", True)
         except Refused as error:
             raise Refused("BadTarget", f"the target refuses an upload of {key!r}: {server_reason_of(error)}") from error
         if not remote.has_trial_leftovers:
-            await _run_all_trials(remote, key, route.kms_key, found)
+            await _run_all_feature_tests(remote, key, route.kms_key, found)
     if not found:
         raise Unavailable("TargetFailed", f"the target did not respond within {limit_s:.0f} s")
     if remote.has_trial_leftovers:
@@ -66,14 +66,16 @@ async def examine_target(
     return StoreProbeResult([*found.values()], "; ".join(warnings))
 
 
-async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: ReplicationRoute) -> list[str]:
+async def check_target_for_rule(sealer: Sealer, bucket: Bucket, target: Target, route: ReplicationRoute) -> list[str]:
     """Test the target of a new replication rule, and return warnings about it.
 
     Raises Refused (TargetLacks) if the target does not support the bucket's default encryption or its Object Lock,
     unless the operator allows that loss.
     """
     try:
-        found = await examine_target(target, unseal_destination(target, sealer), route, NEW_RULE_TRIALS_TIMEOUT_S)
+        found = await probe_target_features(
+            target, unseal_destination(target, sealer), route, NEW_RULE_TRIALS_TIMEOUT_S
+        )
     except TrilithError as error:
         return [f"the target {target.name} cannot be used: {error.message}"]
     mode = bucket.encryption and bucket.encryption.mode
@@ -92,7 +94,7 @@ async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Rep
     return [*filter(None, (names and lacks, found.warning))]
 
 
-async def _run_all_trials(remote: RemoteTarget, key: str, kms_key: str, found: dict[str, Ability]) -> None:
+async def _run_all_feature_tests(remote: RemoteTarget, key: str, kms_key: str, found: dict[str, Ability]) -> None:
     """Run all feature tests on a target concurrently. Each result goes into `found` immediately, so that a cancellation
     keeps the results of the finished tests."""
     trials: dict[str, Callable[[RemoteTarget, str], Awaitable[str | None]]] = {
@@ -137,7 +139,7 @@ async def _why_unusual_keys_unsupported(remote: RemoteTarget, key: str) -> str:
     lacking = [
         one
         for one in oddities
-        if await feature_trials.run_cached_trial(feature_trials.why_key_unsupported, remote, key, one)
+        if await feature_trials.run_cached_feature_test(feature_trials.why_key_unsupported, remote, key, one)
     ]
     return f"the store changes or refuses a key with {', '.join(lacking)}" if lacking else ""
 

@@ -57,7 +57,7 @@ _WRONG_MD5 = md5_header(bytes(16))
 _BAD_DIGEST = ("BadDigest", "InvalidDigest")
 
 
-class TrialUpload(NamedTuple):
+class FeatureTestUpload(NamedTuple):
     """A multipart upload that was started to test a feature of the target, with the object key and the headers that the
     target returned."""
 
@@ -82,14 +82,14 @@ def loss_not_allowed_error(target: Target, loss: str, reason: str) -> Refused:
     )
 
 
-def trial_key_for(key: str) -> str:
+def feature_test_key_for(key: str) -> str:
     """Return an object key for testing a target's features. It shares a prefix with `key` and contains no unusual
     characters."""
     plain = _PLAIN_KEY_PREFIX.match(key.removesuffix(TRIAL_NAME)[:200])
     return (plain[0] if plain else "") + TRIAL_NAME
 
 
-async def run_cached_trial[*A](
+async def run_cached_feature_test[*A](
     why_unsupported: Callable[[RemoteTarget, str, *A], Awaitable[str]], remote: RemoteTarget, key: str, *arguments: *A
 ) -> str:
     """Run the feature test `why_unsupported` on the target with an object key similar to `key`, or return its cached
@@ -97,7 +97,7 @@ async def run_cached_trial[*A](
     trial = remote.trials[why_unsupported, arguments]
     async with trial.lock:
         if trio.current_time() >= trial.until:
-            trial.lack = await why_unsupported(remote, trial_key_for(key), *arguments)
+            trial.lack = await why_unsupported(remote, feature_test_key_for(key), *arguments)
             trial.until = trio.current_time() + (UNSUPPORTED_CACHE_S if trial.lack else math.inf)
         return trial.lack
 
@@ -118,7 +118,7 @@ async def target_preserves[*A](
     if remote.is_trilith and not is_allowed:  # a Trilith target refuses what it cannot preserve
         return True
     try:
-        lack = await run_cached_trial(why_unsupported, remote, key, *arguments)
+        lack = await run_cached_feature_test(why_unsupported, remote, key, *arguments)
     except Refused as error:
         if http_status_of(error) != "403" or loss == "encryption":
             raise
@@ -135,7 +135,7 @@ async def check_key_supported(remote: RemoteTarget, key: str) -> None:
     Raises Refused (TargetLacks) if the target would refuse the key, or would confuse it with another key's replica.
     """
     for oddity, (pattern, _) in () if remote.is_trilith else UNUSUAL_KEY_PATTERNS.items():
-        if pattern.search(key) and (lack := await run_cached_trial(why_key_unsupported, remote, key, oddity)):
+        if pattern.search(key) and (lack := await run_cached_feature_test(why_key_unsupported, remote, key, oddity)):
             advice = "rename the object, and delete the versions of this key"
             raise Refused("TargetLacks", f"the target does not keep a key with {oddity} ({lack}); {advice}")
 
@@ -146,12 +146,12 @@ async def why_key_unsupported(remote: RemoteTarget, key: str, oddity: str) -> st
     # SeaweedFS also normalizes dots and backslashes, but its response reveals only that it merges slashes.
     if (
         oddity != "two slashes"
-        and await run_cached_trial(why_key_unsupported, remote, key, "two slashes") == _KEY_ALTERED_REASON
+        and await run_cached_feature_test(why_key_unsupported, remote, key, "two slashes") == _KEY_ALTERED_REASON
     ):
         return _KEY_ALTERED_REASON
     odd = UNUSUAL_KEY_PATTERNS[oddity][1].format(key)
     try:
-        async with trial_upload(remote, odd, {}) as upload:
+        async with feature_test_upload(remote, odd, {}) as upload:
             return "" if odd in (upload.key, unquote(upload.key)) else _KEY_ALTERED_REASON
     except Refused as error:
         return _unsupported_reason(error)
@@ -169,8 +169,8 @@ async def why_encryption_unsupported(remote: RemoteTarget, key: str, mode: Encry
     lack = ""
     for _ in range(2):  # retry a 500 once: it is permanent on SeaweedFS without a KMS, but may be transient
         try:
-            async with trial_upload(remote, key, headers) as upload:
-                shown = (await _put_trial_part(remote, upload)).get(SSE) or upload.headers.get(SSE)
+            async with feature_test_upload(remote, key, headers) as upload:
+                shown = (await _put_test_part(remote, upload)).get(SSE) or upload.headers.get(SSE)
         except TrilithError as error:
             if http_status_of(error) != "500":
                 return _unsupported_reason(error)
@@ -186,7 +186,7 @@ async def why_tags_unsupported(remote: RemoteTarget, key: str) -> str:
     Some stores refuse the tagging header. Others ignore the header, and refuse requests to read tags.
     """
     try:
-        async with trial_upload(remote, key, {"x-amz-tagging": f"{TRIAL_NAME}=1"}) as upload:
+        async with feature_test_upload(remote, key, {"x-amz-tagging": f"{TRIAL_NAME}=1"}) as upload:
             # For a missing key, SeaweedFS responds with 500, or searches for 12 s unless the request specifies a
             # version.
             show = partial(_get_xml_or_none, remote, upload.path)
@@ -210,7 +210,7 @@ async def why_lock_unsupported(remote: RemoteTarget, key: str) -> str:
         found = await _get_xml_or_none(remote, s3_path(remote.target.bucket), {"object-lock": ""}, "403")
         if found is not None:
             return "" if found.value("ObjectLockEnabled") == "Enabled" else disabled
-        async with trial_upload(remote, key, {HOLD: "ON"}):
+        async with feature_test_upload(remote, key, {HOLD: "ON"}):
             return ""
     except Refused as error:
         return disabled if http_status_of(error) == "404" else _unsupported_reason(error)
@@ -220,8 +220,8 @@ async def why_multipart_unsupported(remote: RemoteTarget, key: str) -> str:
     """Return why the target cannot accept multipart uploads, or an empty string if it can. The trial upload is
     aborted."""
     try:
-        async with trial_upload(remote, key, {}) as upload:
-            await _put_trial_part(remote, upload)
+        async with feature_test_upload(remote, key, {}) as upload:
+            await _put_test_part(remote, upload)
     except Refused as error:
         return _unsupported_reason(error)
     return ""
@@ -233,7 +233,7 @@ async def why_redirect_unsupported(remote: RemoteTarget, key: str) -> str:
     A store that silently ignores the header is detected later, when the replica is compared.
     """
     try:
-        async with trial_upload(remote, key, {REDIRECT: "/"}):
+        async with feature_test_upload(remote, key, {REDIRECT: "/"}):
             return ""
     except Refused as error:
         return _unsupported_reason(error)
@@ -244,16 +244,16 @@ async def try_put_with_wrong_md5(remote: RemoteTarget, key: str, headers: dict[s
 
     Returns None if the target does not verify MD5s, in which case such a request would create an object.
     """
-    async with trial_upload(remote, key, {}) as upload:
+    async with feature_test_upload(remote, key, {}) as upload:
         with suppress_refused(*_BAD_DIGEST):
-            await _put_trial_part(remote, upload, _WRONG_MD5)
+            await _put_test_part(remote, upload, _WRONG_MD5)
             return None
     try:
-        stored = await remote.run(lambda client: _put_trial_body(client, upload.path, {}, headers | _WRONG_MD5))
+        stored = await remote.run(lambda client: _put_test_body(client, upload.path, {}, headers | _WRONG_MD5))
     except Refused as error:
         return error
     which = stored.get("x-amz-version-id")
-    await _clean_up_trial(remote, upload.path, {"versionId": which} if which else {})
+    await _clean_up_feature_test(remote, upload.path, {"versionId": which} if which else {})
     return None
 
 
@@ -264,9 +264,9 @@ async def enforces_if_none_match(remote: RemoteTarget, key: str) -> bool:
     """
     condition, path = {"if-none-match": "*"}, s3_path(remote.target.bucket, key)
     try:
-        error = await try_put_with_wrong_md5(remote, trial_key_for(key), condition)
+        error = await try_put_with_wrong_md5(remote, feature_test_key_for(key), condition)
         if error is not None and error.code in _BAD_DIGEST:
-            await remote.run(lambda client: _put_trial_body(client, path, {}, condition | _WRONG_MD5))
+            await remote.run(lambda client: _put_test_body(client, path, {}, condition | _WRONG_MD5))
     except TrilithError as refusal:
         return http_status_of(refusal) == "412"
     return False
@@ -280,16 +280,18 @@ async def why_header_unsupported(remote: RemoteTarget, key: str, name: str, valu
 
 
 @asynccontextmanager
-async def trial_upload(remote: RemoteTarget, key: str, headers: dict[str, str]) -> AsyncIterator[TrialUpload]:
+async def feature_test_upload(
+    remote: RemoteTarget, key: str, headers: dict[str, str]
+) -> AsyncIterator[FeatureTestUpload]:
     """Yield a new multipart upload at the target, and abort it when the block exits, even on cancellation."""
     path = s3_path(remote.target.bucket, key)
 
-    def begin(client: S3Client) -> TrialUpload:
+    def begin(client: S3Client) -> FeatureTestUpload:
         response = _start_upload(client, path, headers)
         found = xml.parse(response.body(), "InitiateMultipartUploadResult")
         if not (upload_id := found.value("UploadId")):
             raise Refused("BadAnswer", "the target did not return an id for a new multipart upload")
-        return TrialUpload(path, upload_id, found.value("Key") or key, response.headers)
+        return FeatureTestUpload(path, upload_id, found.value("Key") or key, response.headers)
 
     with trio.move_on_after(_SHIELD_S, shield=True) as scope:  # shielded: aborting needs the upload's id
         upload = await remote.run(begin)
@@ -298,14 +300,14 @@ async def trial_upload(remote: RemoteTarget, key: str, headers: dict[str, str]) 
     try:
         yield upload
     finally:
-        await _clean_up_trial(remote, path, {"uploadId": upload.upload_id})
+        await _clean_up_feature_test(remote, path, {"uploadId": upload.upload_id})
 
 
-async def _put_trial_part(remote: RemoteTarget, upload: TrialUpload, md5: dict[str, str] | None = None) -> Message:
+async def _put_test_part(remote: RemoteTarget, upload: FeatureTestUpload, md5: dict[str, str] | None = None) -> Message:
     """Upload a single byte as part 1 of a test upload, and return the response headers."""
     headers = md5 or md5_header(hashlib.md5(TRIAL_BODY, usedforsecurity=False).digest())
     query = {"partNumber": "1", "uploadId": upload.upload_id}
-    return await remote.run(lambda client: _put_trial_body(client, upload.path, query, headers))
+    return await remote.run(lambda client: _put_test_body(client, upload.path, query, headers))
 
 
 def _start_upload(client: S3Client, path: str, headers: dict[str, str]) -> Response:
@@ -320,13 +322,13 @@ def _start_upload(client: S3Client, path: str, headers: dict[str, str]) -> Respo
         raise
 
 
-def _put_trial_body(client: S3Client, path: str, query: dict[str, str], headers: dict[str, str]) -> Message:
+def _put_test_body(client: S3Client, path: str, query: dict[str, str], headers: dict[str, str]) -> Message:
     response = client.send_bytes("PUT", path, TRIAL_BODY, query, headers)
     response.body()
     return response.headers
 
 
-async def _clean_up_trial(remote: RemoteTarget, path: str, query: dict[str, str]) -> None:
+async def _clean_up_feature_test(remote: RemoteTarget, path: str, query: dict[str, str]) -> None:
     with trio.move_on_after(_SHIELD_S, shield=True), suppress(TrilithError):
         await remote.request("DELETE", path, query)
         return

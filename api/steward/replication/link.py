@@ -229,7 +229,7 @@ class LinkSender:
                     self._queued.remove(waiting.key)
                     self._busy.pop(waiting.key).cancel()
                 if self._is_due(waiting, with_others):
-                    await self._start_key(nursery, remote, waiting, express)
+                    await self._start_sending_key(nursery, remote, waiting, express)
 
     def _is_due(self, waiting: BacklogEntry, with_others: bool) -> bool:
         is_free = self._is_usable and waiting.key not in self._busy
@@ -251,7 +251,7 @@ class LinkSender:
                 self._retries.clear()
             self._checked_turn, self._routes = turn, routes
 
-    async def _start_key(
+    async def _start_sending_key(
         self, nursery: trio.Nursery, remote: RemoteTarget, waiting: BacklogEntry, express: bool
     ) -> None:
         """Acquire a concurrency permit, and start the task that sends a key.
@@ -322,7 +322,7 @@ class LinkSender:
             await (self._record_missing(waiting) if result is None else self._record_result(waiting, result, express))
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
-                await self._request_recheck(key)
+                await self._requeue_key(key)
             raise
         if result is not None:
             self._retries.record_success(key)
@@ -387,7 +387,7 @@ class LinkSender:
             await self._record_delivery(waiting, delivery, f"{error.code}: {error.message}")
             self._has_failed_since |= has_failed
 
-    async def _request_recheck(self, key: str) -> None:
+    async def _requeue_key(self, key: str) -> None:
         """Mark a key for a recheck, so that the next steward sends its newest version again.
 
         An interrupted request may reach the target after another steward has sent newer versions, and not every store

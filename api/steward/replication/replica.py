@@ -114,7 +114,7 @@ class Replica:
         target_headers = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
         return target_headers if target_headers is not None and self.matches(target_headers) else None
 
-    def has_origin(self, target_headers: Message) -> bool:
+    def identifies_this_source_version(self, target_headers: Message) -> bool:
         """Return whether an object at the target carries this version's `VersionOrigin`, the header that identifies the
         source version of a replica.
 
@@ -126,7 +126,7 @@ class Replica:
     def matches(self, target_headers: Message) -> bool:
         """Return whether an object at the target is this version's replica, or the original that this version was
         copied from."""
-        if self.has_origin(target_headers):
+        if self.identifies_this_source_version(target_headers):
             return True
         version, version_id = self.found.version, version_id_from_headers(target_headers)
         has_size = target_headers.get("content-length") == str(version.size)
@@ -166,7 +166,7 @@ class Replica:
         """
         if (origin := self._parse_origin(current)) is None:
             is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
-            is_newer = self._is_from_backup and is_other and self._may_be_later(current)
+            is_newer = self._is_from_backup and is_other and self._may_be_newer_at_target(current)
         else:
             sources = (
                 self._source_id(one.cluster_id) for one in self._cluster.ancestors if origin.revision > one.revision
@@ -184,7 +184,7 @@ class Replica:
         if current is None or newest is None or newest.matches(current):
             return False
         origin = self._parse_origin(current)
-        is_clients = origin is None and self._remote.is_trilith and newest._may_be_later(current)
+        is_clients = origin is None and self._remote.is_trilith and newest._may_be_newer_at_target(current)
         return (
             is_clients
             or (origin is not None and origin.is_newer_than(newest.origin))
@@ -200,7 +200,10 @@ class Replica:
         """Return whether the target can be expected to have this replica. A target without versioning keeps only
         current versions."""
         return self.found.current or (
-            (self.delivery.version_id != NULL_VERSION_ID or (self.found.version.null and self._remote.keeps_originals))
+            (
+                self.delivery.version_id != NULL_VERSION_ID
+                or (self.found.version.null and self._remote.keeps_source_ids_and_dates)
+            )
             and await is_versioning_enabled(self._remote, default=bool(self.delivery.version_id))
         )
 
@@ -213,7 +216,7 @@ class Replica:
         )
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
-    def _may_be_later(self, target_headers: Message) -> bool:
+    def _may_be_newer_at_target(self, target_headers: Message) -> bool:
         """Return whether an object at the target that lacks the header identifying its source version may be newer than
         this version.
 

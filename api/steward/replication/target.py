@@ -19,7 +19,7 @@ import trio
 from api.client.http import PIECE_BYTES, Response, http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
-from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_originals_unsupported
+from api.protocols.s3.formats.originals import KEEPS_ORIGINALS, why_version_ids_cannot_be_kept
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from api.runtime.http.messages import Buffer
 from api.runtime.http.version_ids import NULL_VERSION_ID
@@ -115,7 +115,7 @@ class _Pipe:
 
 
 @dataclass(slots=True)
-class CachedTrial:
+class CachedFeatureTest:
     """The cached result of testing whether a target supports a feature (`api.steward.replication.feature_trials`). It
     expires at the time `until`."""
 
@@ -148,11 +148,11 @@ class RemoteTarget:
         # versions.
         self.express_slots = trio.Semaphore(PARALLEL_KEYS_MAX)
         self.is_trilith = False
-        self.why_no_originals = why_originals_unsupported(None)
+        self.why_no_originals = why_version_ids_cannot_be_kept(None)
         self.part_slots = trio.Semaphore(PARALLEL_PARTS_MAX)
         self.unsupported_features: set[Hashable] = set()
         self.confirmed_shapes: set[Hashable] = set()
-        self.trials: defaultdict[Hashable, CachedTrial] = defaultdict(CachedTrial)
+        self.trials: defaultdict[Hashable, CachedFeatureTest] = defaultdict(CachedFeatureTest)
         self.has_trial_leftovers = False
         self.new_keys = 0  # number of consecutive keys that did not exist at the target
         self.enforces_if_none_match: bool | None = None  # whether the target enforces If-None-Match; None until tested
@@ -195,10 +195,10 @@ class RemoteTarget:
             message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
-        self.why_no_originals = why_originals_unsupported(response.get(KEEPS_ORIGINALS))
+        self.why_no_originals = why_version_ids_cannot_be_kept(response.get(KEEPS_ORIGINALS))
 
     @property
-    def keeps_originals(self) -> bool:
+    def keeps_source_ids_and_dates(self) -> bool:
         """Whether replicas at this target keep the version ids, dates and ETags of their source versions."""
         return self.is_trilith and not self.why_no_originals
 
@@ -209,7 +209,9 @@ class RemoteTarget:
         is selected.
         """
         return (
-            {"versionId": version_id} if version_id and (version_id != NULL_VERSION_ID or self.keeps_originals) else {}
+            {"versionId": version_id}
+            if version_id and (version_id != NULL_VERSION_ID or self.keeps_source_ids_and_dates)
+            else {}
         )
 
     async def request(

@@ -15,7 +15,7 @@ from api.client.http import http_status_of
 from api.client.s3 import S3Client
 from api.client.s3_writes import (
     lock_from_headers,
-    put_document,
+    put_object_subresource,
     strengthen_lock,
     tagging_document,
 )
@@ -24,7 +24,7 @@ from api.core.operations.object_reads import ObjectReads
 from api.protocols.s3.formats.replication import REPLICA, format_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID
 from api.steward.replication.comparison import changed_headers, find_differences, lock_satisfies, read_replica_tags
-from api.steward.replication.description import ORIGIN_METADATA_HEADER, simple_metadata_shape
+from api.steward.replication.description import ORIGIN_METADATA_HEADER, content_type_and_metadata_names
 from api.steward.replication.feature_trials import (
     check_key_supported,
     enforces_if_none_match,
@@ -161,7 +161,7 @@ class Transfer:
             if self._replica.is_marker:
                 await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
             return Delivery(self.delivery.link, "completed", NULL_VERSION_ID) if self._replica.is_marker else None
-        if self._replica.has_origin(current):
+        if self._replica.identifies_this_source_version(current):
             return await self._update_tags_and_lock(version_id_from_headers(current), current)
         if self._replica.is_superseded_by(current) or await self._replica.head_original() is not None:
             return await self._abort_as_superseded()
@@ -181,7 +181,7 @@ class Transfer:
         """Whether the key is probably new at the target, so that a HEAD before the write would cost more than it
         saves."""
         is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _SKIP_HEAD_BYTES_MAX
-        is_plain = is_small and simple_metadata_shape(self._key, self._version) is not None
+        is_plain = is_small and content_type_and_metadata_names(self._key, self._version) is not None
         return is_plain and not self._is_trilith and self._remote.new_keys >= _NEW_KEYS_MIN
 
     async def _maybe_write_without_head(self) -> Delivery | None:
@@ -208,7 +208,7 @@ class Transfer:
         A store other than Trilith may have ignored part of the request. So the replica's headers are read back, unless
         that store has preserved the same content type and user metadata names before.
         """
-        remote, kind = self._remote, simple_metadata_shape(self._key, self._version)
+        remote, kind = self._remote, content_type_and_metadata_names(self._key, self._version)
         if version_id is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed_shapes):
             return Delivery(self.delivery.link, "completed", version_id, revision=self._writer.revision)
         replica_headers = await self._replica.head(version_id or "")
@@ -218,7 +218,9 @@ class Transfer:
             )
         if replica_headers is None:
             raise Refused("TargetLacks", "the target accepted the object, but then reported that it does not exist")
-        if ORIGIN_METADATA_HEADER in replica_headers and not self._replica.has_origin(replica_headers):
+        if ORIGIN_METADATA_HEADER in replica_headers and not self._replica.identifies_this_source_version(
+            replica_headers
+        ):
             raise Unavailable("TargetChanged", "the object at the target was changed concurrently")
         if version_id is None:
             return await self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
@@ -244,7 +246,7 @@ class Transfer:
             # An access key that may neither read nor write tags cannot have left any tags to remove.
             with nullcontext() if tags or target_tags else suppress_refused("AccessDenied"):
                 await self._send_change(
-                    lambda client, marks: put_document(client, self._replica.path, query, document, marks)
+                    lambda client, marks: put_object_subresource(client, self._replica.path, query, document, marks)
                 )
         return await self._verify_replica(version_id, await self._replica.head(version_id) or replica_headers)
 

@@ -58,7 +58,7 @@ _TOKEN_CHARACTERS_MAX = 8 * KIB
 _MD5 = re.compile(r"[0-9a-f]{32}")
 
 
-class _Finding(NamedTuple):
+class _ReplicaDifference(NamedTuple):
     """A difference between a version and its replica. `replica_id` is set if the replica needs only its tags or lock
     updated."""
 
@@ -113,7 +113,7 @@ class Verifier:
         following = (
             VerificationCursor("target") if page.next_after is None else VerificationCursor("source", *page.next_after)
         )
-        results: list[tuple[ListedVersion, _Finding | None]] = []
+        results: list[tuple[ListedVersion, _ReplicaDifference | None]] = []
         size = 0
         async with open_unwrapping_nursery() as nursery:
             for one in page.versions:
@@ -146,7 +146,7 @@ class Verifier:
         )
 
     async def _check_version(
-        self, job: Verification, one: ListedVersion, results: list[tuple[ListedVersion, _Finding | None]]
+        self, job: Verification, one: ListedVersion, results: list[tuple[ListedVersion, _ReplicaDifference | None]]
     ) -> None:
         """Compare one version with its replica and append the result, if the rules say that the target should have
         it."""
@@ -158,7 +158,7 @@ class Verifier:
                 return
             replica = Replica(self._cluster, self._remote, self._link.link_id, one.key, found)
             if self._should_be_replicated(replica):
-                finding = await self._finding_if_unsent(replica) or await self._compare_with_retries(
+                finding = await self._difference_if_unsent(replica) or await self._compare_with_retries(
                     replica, reads=job.reads
                 )
                 results.append((one, finding if finding is not None and await replica.is_source_unchanged() else None))
@@ -172,52 +172,52 @@ class Verifier:
             return True
         return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
 
-    async def _finding_if_unsent(self, replica: Replica) -> _Finding | None:
+    async def _difference_if_unsent(self, replica: Replica) -> _ReplicaDifference | None:
         """Return the difference to report for a version that is excluded from replication or still in the backlog,
         otherwise None."""
         version, link = replica.found.version, self._link
         route = matching_route(self._routes, link.target, replica.key, version.tags)
         if version.encryption_mode == "customer":
-            return _Finding("left_out", "SSE-C")
+            return _ReplicaDifference("left_out", "SSE-C")
         if version.encryption_mode == "kms" and route is not None and not route.kms and not replica.delivery.version_id:
-            return _Finding("left_out", "SSE-KMS")
+            return _ReplicaDifference("left_out", "SSE-KMS")
         if replica.delivery.state in ("pending", "failed"):
             page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1, epoch=0))).waiting
             if page and page[0].key == replica.key and version.delivery_on_link(link.link_id) is not None:
                 is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the stored error starts with its code
-                return _Finding("newer") if is_held else _Finding("waiting", page[0].error)
+                return _ReplicaDifference("newer") if is_held else _ReplicaDifference("waiting", page[0].error)
         return None
 
-    async def _compare_with_retries(self, replica: Replica, *, reads: bool) -> _Finding | None:
+    async def _compare_with_retries(self, replica: Replica, *, reads: bool) -> _ReplicaDifference | None:
         attempts = 0
         while True:
             try:
                 return await self._compare(replica, reads=reads)
             except TrilithError as error:
                 if isinstance(error, Refused) or (attempts := attempts + 1) == _ATTEMPTS:
-                    return _Finding("unreadable", f"{error.code}: {error.message}")
+                    return _ReplicaDifference("unreadable", f"{error.code}: {error.message}")
                 if not await self._probe():
                     raise Refused("LinkChanged", "the target cannot be used") from error
             await trio.sleep(attempts * self._cluster.timings.reconnect_s)
 
-    async def _compare(self, replica: Replica, *, reads: bool) -> _Finding | None:
+    async def _compare(self, replica: Replica, *, reads: bool) -> _ReplicaDifference | None:
         await check_key_supported(self._remote, replica.key)
         finding = await (self._compare_current if replica.found.current else self._compare_noncurrent)(replica, reads)
         if finding is not None and not finding.replica_id and await replica.is_target_ahead(await replica.head()):
-            return _Finding("newer")  # a repair would hide or destroy the target's newer object
+            return _ReplicaDifference("newer")  # a repair would hide or destroy the target's newer object
         return finding
 
-    async def _compare_current(self, replica: Replica, reads: bool) -> _Finding | None:
+    async def _compare_current(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
         replica_headers = await replica.head(headers=CHECK_CONTENT)
         if replica.is_marker:
-            return None if replica_headers is None else _Finding("not_deleted")
+            return None if replica_headers is None else _ReplicaDifference("not_deleted")
         if replica_headers is None:
-            return _Finding("missing")
+            return _ReplicaDifference("missing")
         if not replica.matches(replica_headers):
-            return _Finding("differs", "a different object is current at the target")
+            return _ReplicaDifference("differs", "a different object is current at the target")
         return await self._compare_with_headers(replica, replica_headers, reads)
 
-    async def _compare_noncurrent(self, replica: Replica, reads: bool) -> _Finding | None:
+    async def _compare_noncurrent(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
         if replica.is_marker:  # a noncurrent delete marker has no effect
             return None
         if (replica_headers := await replica.find(CHECK_CONTENT)) is not None:
@@ -229,9 +229,11 @@ class Verifier:
             and (replica_headers := await replica.search_versions(CHECK_CONTENT)) is not None
         ):
             return await self._compare_with_headers(replica, replica_headers, reads)
-        return _Finding("missing")
+        return _ReplicaDifference("missing")
 
-    async def _compare_with_headers(self, replica: Replica, replica_headers: Message, reads: bool) -> _Finding | None:
+    async def _compare_with_headers(
+        self, replica: Replica, replica_headers: Message, reads: bool
+    ) -> _ReplicaDifference | None:
         version, version_id = replica.found.version, version_id_from_headers(replica_headers)
         names: list[str] = [*await find_differences(self._remote, replica.key, version, version_id, replica_headers)]
         etag = replica_headers.get("etag", "").strip('"')
@@ -245,7 +247,9 @@ class Verifier:
         ):
             names.append("content")
         return (
-            _Finding("differs", ", ".join(names), version_id if {*names} <= {"tags", "lock"} else "") if names else None
+            _ReplicaDifference("differs", ", ".join(names), version_id if {*names} <= {"tags", "lock"} else "")
+            if names
+            else None
         )
 
     async def _content_matches(self, replica: Replica, version_id: str) -> bool:
@@ -258,7 +262,7 @@ class Verifier:
         reads, new_call, size = self._cluster.reads, self._cluster.new_call, replica.found.version.size
         if rate := self._remote.target.bytes_per_s:
             await self._pace.wait(size, rate)
-        unlocked = await reads.unlock(replica.found, replica.key, None, new_call())
+        unlocked = await reads.decrypt_object_key(replica.found, replica.key, None, new_call())
         here = await reads.digest(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
         return here.values["SHA256"] == await self._remote.run(digest_replica)
 

@@ -16,7 +16,7 @@ from api.core.events.targets import unseal_destination
 from api.core.operations.object_reads import ObjectReads
 from api.core.operations.replication.states import read_links
 from api.runtime.workers.throttle import SharedBandwidthLimiter, throttled
-from api.runtime.workers.worker import Worker, record_error, record_round_completed
+from api.runtime.workers.worker import Worker, record_error, record_iteration_completed
 from api.steward.replication.source import SourceCluster
 from cluster import import_lazily
 from cluster.config import Config
@@ -86,7 +86,7 @@ class _LinkManager:
                 nursery.start_soon(self._advance_scans)
                 while True:
                     await self._poll(nursery)
-                    record_round_completed()
+                    record_iteration_completed()
                     is_quiet = trio.current_time() > self._changed_at + SLOW_POLLING_AFTER_S
                     pause_s = POLL_S if self._links else IDLE_POLL_S
                     await sleep_while_idle(pause_s / self._cluster.share.fraction if is_quiet else pause_s)

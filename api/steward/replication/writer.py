@@ -99,7 +99,7 @@ class ReplicaWriter:
         remote, version, origin = self.remote, self.found.version, replica.origin
         if remote.is_trilith:
             guard = marks = {REPLICA: format_origin(origin)}
-            if remote.keeps_originals:
+            if remote.keeps_source_ids_and_dates:
                 is_sent_again = replica.delivery.origin is not None
                 guard = marks | original_header(
                     OriginalAttributes(version_id_of(version), version.created_ms, version.etag, is_sent_again)
@@ -118,7 +118,7 @@ class ReplicaWriter:
             )
             | marks
         )
-        pieces = await self._read_pieces(keeps_small_parts=ORIGINAL in guard)
+        pieces = await self._plan_upload_parts(keeps_small_parts=ORIGINAL in guard)
         send = self._upload_multipart if pieces[0].number else self._put_in_one_request
         own_class = dict(storage_class_headers(version)).get(_STORAGE_CLASS_HEADER)
         if (
@@ -176,8 +176,8 @@ class ReplicaWriter:
             version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
         return version
 
-    async def _read_pieces(self, *, keeps_small_parts: bool) -> list[Piece]:
-        unlocked = await self.reads.unlock(self.found, self.key, None, self.new_call())
+    async def _plan_upload_parts(self, *, keeps_small_parts: bool) -> list[Piece]:
+        unlocked = await self.reads.decrypt_object_key(self.found, self.key, None, self.new_call())
         self.found, self._object_key = unlocked.found, unlocked.key
         heads, _ = await self.reads.list_parts(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
         if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
@@ -233,7 +233,7 @@ class ReplicaWriter:
             checksums = {algorithm: Checksum(digester.digests().values[algorithm])}
             trials += [(algorithm, header) for header in checksum_headers(checksums, with_type=False)]
         for feature, header in trials:
-            if await feature_trials.run_cached_trial(
+            if await feature_trials.run_cached_feature_test(
                 feature_trials.why_header_unsupported, self.remote, self.key, *header
             ):
                 self.remote.unsupported_features.add(feature)

@@ -118,7 +118,7 @@ class StoredContent:
         async with (
             self._open_part(bucket, source, source_key) as pieces,
             self._writer.store(
-                _PacedPieces(pieces, paced),
+                _RateLimitedIterator(pieces, paced),
                 bucket=bucket,
                 size=source.size,
                 expected=_NO_DIGESTS,
@@ -142,7 +142,7 @@ class StoredContent:
         async with self._writer.open_pending_chunks(scheme, bucket.space) as pending:
             buffer = await self._buffers.acquire_for_upload(pending.buffer_bytes(size))
             try:
-                await buffer.prepare()
+                await buffer.allocate_huge_pages()
                 async with self._open_part(bucket, _raw_chunk_part(chunk, source, size)) as pieces:
                     filled = 0
                     async for piece in pieces:
@@ -189,7 +189,7 @@ def _reseal_part(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
     return replace(new, seal=key.seal_part(number, new.size, new.chunks, before._replace(key=after.key)))
 
 
-class _PacedPieces:
+class _RateLimitedIterator:
     """A rate-limited iterator over pieces of data. It is a class because, unlike a generator, it needs no closing."""
 
     def __init__(self, pieces: AsyncIterator[memoryview], paced: WaitForRateLimit) -> None:

@@ -86,10 +86,10 @@ class _RewriteAttempt:
         elif self._goal.needs_new_chunks and version.encryption is not None:
             self._object_key = await self._content.open_key(self._bucket, self._listed.key, version)
         left = [number for number, _ in sizes]
-        if draft is not None and await self._is_draft_intact(draft, left[: draft.parts]):
+        if draft is not None and await self._are_staged_parts_readable(draft, left[: draft.parts]):
             self._name, left = draft.attempt, left[draft.parts :]
         if isinstance(version.body, Inline):
-            await self._swap_in_draft(((1, version.size),), self._encrypt_inline_body(version.body))
+            await self._commit_rewritten_content(((1, version.size),), self._encrypt_inline_body(version.body))
             return
         if left:
             left_bytes = sum(size for _, size in sizes[-len(left) :])
@@ -101,7 +101,7 @@ class _RewriteAttempt:
             await self._for_each_part(version.body.upload_id, left, self._stage_part)
         # Check again, because disks may have failed during the rewrite.
         await self._rewriter.admission.check_capacity(self._goal.scheme_for_size(version.size), 0)
-        await self._swap_in_draft(sizes, None)
+        await self._commit_rewritten_content(sizes, None)
 
     async def _refuse_vault_key_if_locked(self) -> None:
         """Refuse to encrypt a locked version with a key that is stored in Vault.
@@ -126,7 +126,7 @@ class _RewriteAttempt:
                 await visit(one.head.number, one.head.with_chunks(one.chunks))
             numbers = numbers[len(parts) :]
 
-    async def _is_draft_intact(self, draft: RewriteDraft, numbers: Sequence[int]) -> bool:
+    async def _are_staged_parts_readable(self, draft: RewriteDraft, numbers: Sequence[int]) -> bool:
         """Return whether the chunks of the parts that an earlier attempt has finished rewriting (`draft`) can still be
         read."""
 
@@ -190,11 +190,11 @@ class _RewriteAttempt:
     def _encrypt_inline_body(self, body: Inline) -> Inline:
         assert self._key is not None, "an inline body is only rewritten in order to encrypt it, so there must be a key"
         attempt = PartWriteAttempt(self._key.key, 1)
-        data = attempt.key.apply(0, body.data)
+        data = attempt.key.apply_keystream(0, body.data)
         _, _, seal = attempt.finish(len(data), data, hashlib.md5(body.data, usedforsecurity=False).digest(), {})
         return Inline(data, seal)
 
-    async def _swap_in_draft(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
+    async def _commit_rewritten_content(self, sizes: Sequence[tuple[int, int]], inline: Inline | None) -> None:
         encryption = None if self._key is None else self._key.encryption_for_object(sizes, {})
         names = (self._bucket.name, self._listed.key, self._listed.revision, self._name)
         await self._rewriter.meta.commit(Rewrite(*names, encryption, inline, self._rewriter.epoch))

@@ -35,7 +35,7 @@ from chunkd.store.pack_format import (
     encode_record_header,
     record_bytes,
 )
-from chunkd.store.pack_table import TABLE_ENTRY, Pack, PackTable, group_of
+from chunkd.store.pack_table import TABLE_ENTRY, Pack, PackTable, table_group_of_chunk
 from chunkd.store.pack_writer import PACK_RECORDS_MAX
 from chunkd.store.saved_table import save_table
 from cluster.config import Config, MirrorConfig
@@ -67,7 +67,7 @@ def object_key(number: int) -> str:
     return f"{_md5(object_content(number)).hex()}/{number:025}.jpg"
 
 
-def is_backdated(number: int) -> bool:
+def has_old_timestamp(number: int) -> bool:
     return number % 10 == 9
 
 
@@ -128,7 +128,9 @@ def _save_pack_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> Non
         table.packs[pack.number] = Pack(pack, layouts[0].pack_path(pack).stat().st_size, size * len(numbers))
         for at, number in enumerate(numbers):
             name = ids[number * ID_BYTES : (number + 1) * ID_BYTES]
-            groups[group_of((DEFAULT_SPACE, name))] += TABLE_ENTRY.pack(name, pack.number, at * size, OBJECT_BYTES)
+            groups[table_group_of_chunk((DEFAULT_SPACE, name))] += TABLE_ENTRY.pack(
+                name, pack.number, at * size, OBJECT_BYTES
+            )
     while groups:
         group, entries = groups.popitem()
         starts = range(0, len(entries), TABLE_ENTRY.size)
@@ -161,7 +163,7 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
                 b"CRC64NVME": crc64nvme(content).to_bytes(8),
             }
             key = versions_prefix(bucket.space, bucket.bucket_id, object_key(number).encode())
-            rows.insert(version_key(key, revision), (old if is_backdated(number) else young) % values)
+            rows.insert(version_key(key, revision), (old if has_old_timestamp(number) else young) % values)
         scheme, chunk = scheme_bytes(bucket.scheme), encode_row(Chunk(OBJECT_BYTES, 1, None, tuple(counters.disks)))
         for number in chunks:
             rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)

@@ -13,7 +13,7 @@ from typing import Any, Self
 import trio
 
 from chaos.bench.bulk_load import OBJECT_BYTES
-from chaos.bench.large.build import is_backdated, object_content, object_key
+from chaos.bench.large.build import has_old_timestamp, object_content, object_key
 from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import TargetBucket
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -198,8 +198,8 @@ class LargeCluster:
             connection = target.new_connection()
             for number in Random().choices(range(1, self.objects), k=_SAMPLES):
                 response = await connection.request("GET", target.path(object_key(number)))
-                may_be_gone = is_backdated(number) and left < self.objects
-                must_be_gone = is_backdated(number) and left <= self.objects - self.objects // 10
+                may_be_gone = has_old_timestamp(number) and left < self.objects
+                must_be_gone = has_old_timestamp(number) and left <= self.objects - self.objects // 10
                 is_right = may_be_gone if response.status == 404 else response.body == object_content(number)
                 if not is_right or (must_be_gone and response.status != 404):
                     raise RuntimeError(f"GET {object_key(number)} returned {response.status}: {response.body[:500]!r}")

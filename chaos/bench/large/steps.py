@@ -67,7 +67,7 @@ async def _restore_backup(site: LargeCluster) -> int:
     return site.objects
 
 
-async def _renew_mirror(site: LargeCluster) -> int:
+async def _write_metadata_mirror(site: LargeCluster) -> int:
     """Enable metadata mirrors, wait until a mirror is up to date, and disable them again.
 
     On a single drive, only the first member keeps a mirror.
@@ -141,7 +141,7 @@ STEPS: dict[str, Callable[[LargeCluster], Awaitable[int]]] = {
     "replace": _replace_member,
     "backup": _save_backup,
     "restore": _restore_backup,
-    "mirror": _renew_mirror,
+    "mirror": _write_metadata_mirror,
     "count": _run_replica_scan,
     "check": _run_consistency_check,
     "scan": _run_lifecycle_scan,

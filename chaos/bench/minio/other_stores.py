@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from chaos.bench.minio.stores import BUCKET, Store, running_trilith_server
 from chaos.bench.servers import ServerProcesses
@@ -49,7 +49,7 @@ def running_with_other_stores(folder: Path) -> Iterator[tuple[Store, Store, Stor
 @contextmanager
 def _running_seaweedfs(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
     ports = free_loopback_ports(2 * len(_WEED_PORTS))
-    access = Access(f"http://127.0.0.1:{ports[0]}", "benchmark", secrets.token_hex(16))
+    access = ConnectionSettings(f"http://127.0.0.1:{ports[0]}", "benchmark", secrets.token_hex(16))
     keys = {"accessKey": access.access_key, "secretKey": access.secret_key}
     folder.mkdir()
     (config := folder / "s3.json").write_text(
@@ -67,7 +67,7 @@ def _running_seaweedfs(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
 @contextmanager
 def _running_garage(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
     port, rpc = free_loopback_ports(2)
-    access = Access(f"http://127.0.0.1:{port}", f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
+    access = ConnectionSettings(f"http://127.0.0.1:{port}", f"GK{secrets.token_hex(12)}", secrets.token_hex(32))
     folder.mkdir()
     (config := folder / "garage.toml").write_text(
         f'metadata_dir = "{folder}/meta"\ndata_dir = "{folder}/data"\ndb_engine = "lmdb"\n'
@@ -90,7 +90,7 @@ def _running_garage(folder: Path, waiter: LocalCluster) -> Iterator[Store]:
 
 @contextmanager
 def _running_store_process(
-    name: str, command: list[str], folder: Path, access: Access
+    name: str, command: list[str], folder: Path, access: ConnectionSettings
 ) -> Iterator[tuple[Store, subprocess.Popen[bytes]]]:
     environ = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUST_LOG": "warn"}
     with (

@@ -15,14 +15,14 @@ from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
 from cryptography import x509
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.bench.hosts import HOSTS, running_three_hosts
 from chaos.bench.servers import ServerProcesses
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, host_address, in_host_namespace
 from cluster.errors import Unavailable
 from cluster.identity import make_self_signed_certificate
-from cluster.local.supervisor import live_config
+from cluster.local.supervisor import load_supervisor_config
 from cluster.ports import free_loopback_ports
 from cluster.process import read_pid
 
@@ -39,7 +39,7 @@ class Store:
     """A running S3 store under test. `roles` returns the store's current processes, grouped by role."""
 
     name: str
-    access: Access
+    access: ConnectionSettings
     roles: Callable[[], dict[str, ServerProcesses]]
 
 
@@ -110,7 +110,7 @@ def stores_on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]
 def running_trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalCluster]]:
     """Start `trilith server` on `count` folders with plain HTTP. Raises Unavailable if the server does not start."""
     port, console = free_loopback_ports(2)
-    access = Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
+    access = ConnectionSettings(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
     drives = [folder / f"trilith-{number}" for number in range(1, count + 1)]
     cluster, arguments = LocalCluster(drives[0]), [f"--console-address=127.0.0.1:{console}", *map(str, drives)]
     with _running_server_process(folder, access, arguments, (sys.executable, "-P", "-m", "api.cli.main")) as server:
@@ -118,10 +118,10 @@ def running_trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, Lo
         yield _make_trilith_store(access, [cluster]), cluster
 
 
-def _make_trilith_store(access: Access, hosts: Sequence[LocalCluster]) -> Store:
+def _make_trilith_store(access: ConnectionSettings, hosts: Sequence[LocalCluster]) -> Store:
     def find_processes_by_role() -> dict[str, ServerProcesses]:
         # A server with several drives keeps its pid files in a separate work folder.
-        configs = (live_config(host.folder) for host in hosts)
+        configs = (load_supervisor_config(host.folder) for host in hosts)
         files = [file for config in configs for file in config.path(config.run).glob("*.pid")]
         found = {
             role: ServerProcesses.with_children([read_pid(file) for file in files if file.name.startswith(prefixes)])
@@ -137,13 +137,13 @@ def _make_trilith_store(access: Access, hosts: Sequence[LocalCluster]) -> Store:
     return Store("Trilith", access, find_processes_by_role)
 
 
-def _make_minio_store(access: Access, processes: Sequence[subprocess.Popen[bytes]]) -> Store:
+def _make_minio_store(access: ConnectionSettings, processes: Sequence[subprocess.Popen[bytes]]) -> Store:
     return Store("MinIO", access, lambda: {"server": ServerProcesses(tuple(process.pid for process in processes))})
 
 
 @contextmanager
 def _running_server_process(
-    folder: Path, access: Access, arguments: Sequence[str], program: Sequence[str] = ("minio",)
+    folder: Path, access: ConnectionSettings, arguments: Sequence[str], program: Sequence[str] = ("minio",)
 ) -> Iterator[subprocess.Popen[bytes]]:
     environ = {
         "PATH": os.environ["PATH"],
@@ -166,7 +166,7 @@ def _running_server_process(
             process.terminate()
 
 
-def _is_server_ready(folder: Path, minio: Access, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
+def _is_server_ready(folder: Path, minio: ConnectionSettings, processes: Sequence[subprocess.Popen[bytes]]) -> bool:
     if any(process.poll() is not None for process in processes):
         raise Unavailable("BenchmarkFailed", f"a server did not start: {(folder / 'servers.log').read_text()[-1000:]}")
     opener = build_opener(ProxyHandler({}), HTTPSHandler(context=ssl.create_default_context(cafile=minio.ca_file)))

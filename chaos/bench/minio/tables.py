@@ -90,5 +90,5 @@ def run(
             if profiler is not None:  # profiles an additional round, because sampling slows the servers
                 pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
                 measure_round(client, trilith, name, table.seconds, profiler.recording(pids))
-                row.causes = profiler.cpu_shares_by_cause()
+                row.causes = profiler.cpu_fractions_by_category()
             on_row(row)

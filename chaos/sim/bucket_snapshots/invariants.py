@@ -29,7 +29,7 @@ from chaos.sim.bucket_snapshots.model import (
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.world import World
 from chaos.sim.rewrites.content import Ciphertexts, file_ids_of
-from chaos.sim.rewrites.invariants import CheckedState
+from chaos.sim.rewrites.invariants import RewriteCheckingMetadata
 from chaos.sim.rewrites.workload import KEYS
 from metaraft.protocol.bucket_snapshots import Point, alias_of
 from metaraft.protocol.commands import AnyCommand
@@ -91,7 +91,7 @@ class _Job(NamedTuple):
     erased: int
 
 
-class SnapshotState(CheckedState):
+class SnapshotState(RewriteCheckingMetadata):
     """The simulated metadata. After each change, it reads the bucket at a random point in time and compares the result
     with the model."""
 
@@ -128,7 +128,7 @@ class SnapshotState(CheckedState):
         if watched != self._watched or self._has_deleted:
             self._has_deleted = False
             name = self._random.choice([*self._models])
-            self._check_point_in_time(name, self._random.choice(self._points_to_check(name)))
+            self._check_point_in_time(name, self._random.choice(self._points_in_time_to_check(name)))
             self._check_jobs_can_read_source()
         return result
 
@@ -255,7 +255,7 @@ class SnapshotState(CheckedState):
 
     # ---- snapshots and history
 
-    def _points_to_check(self, name: str) -> list[Point | None]:
+    def _points_in_time_to_check(self, name: str) -> list[Point | None]:
         """Return the points in time at which to read the bucket.
 
         They are the current state (None), the snapshots, the start of the history, and the times just before and at a
@@ -269,7 +269,7 @@ class SnapshotState(CheckedState):
         return [None, *map(Point, past.snapshots), *times]
 
     def _check_points_in_time(self, name: str) -> None:
-        for point in self._points_to_check(name):
+        for point in self._points_in_time_to_check(name):
             self._check_point_in_time(name, point)
 
     def _check_point_in_time(self, name: str, point: Point | None) -> None:

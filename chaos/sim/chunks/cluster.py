@@ -62,7 +62,7 @@ class Cluster:
         disk.lost = True
         self.checker.check_all()
 
-    def connect(self, process: Process) -> tuple[MetadataClient, Nodes]:
+    def create_clients(self, process: Process) -> tuple[MetadataClient, Nodes]:
         """Return a metadata client and chunk daemon clients for the process."""
         meta = MetadataClient(self.world, process, self.state)
         return meta, SimulatedClient.connect_to_all(self.world, process, self.daemons, meta)
@@ -77,7 +77,7 @@ class Cluster:
 
     async def _run_api_process(self, process: Process) -> None:
         """Run an API process and its clients until cancelled."""
-        meta, nodes = self.connect(process)
+        meta, nodes = self.create_clients(process)
         uploader = Uploader(self.world, nodes, meta, self.damage)
         workload = Workload(
             self.world, MetaCalls(meta, self.world.config.timings), uploader, self.checker, ("two", "three")
@@ -89,7 +89,7 @@ class Cluster:
                 nursery.start_soon(workload.run_client)
 
     async def _run_steward(self, process: Process) -> None:
-        meta, nodes = self.connect(process)
+        meta, nodes = self.create_clients(process)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
             await run_maintenance_workers(self.world.config, process.name, meta, nodes)

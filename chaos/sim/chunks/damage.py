@@ -54,7 +54,7 @@ class DamageInjector:
             while self._uploads and self._uploads[0].until < trio.current_time():
                 self._uploads.popleft()
 
-    def corrupt(self, disk: Disk, chunk_id: bytes) -> bool:
+    def corrupt_replica(self, disk: Disk, chunk_id: bytes) -> bool:
         """Silently corrupt a replica unless the product relies on it. Return whether the replica was corrupted."""
         if not self._may_destroy(disk, chunk_id):
             return False

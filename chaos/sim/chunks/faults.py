@@ -18,7 +18,7 @@ SCRUB_S = 60.0
 undetected, so the steward may encounter them."""
 
 
-class Faults:
+class ChunkFaultInjector:
     """Injects random faults while `World.is_faulty` is set. Afterwards, `undo_faults` undoes the faults."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -125,7 +125,7 @@ class Faults:
     def _corrupt_replicas(self) -> None:
         """Corrupt some chunks on all disks but one."""
         for disk, chunk_id in self._pick_replicas():
-            self._world.counts["corrupt replicas"] += self._cluster.damage.corrupt(disk, chunk_id)
+            self._world.counts["corrupt replicas"] += self._cluster.damage.corrupt_replica(disk, chunk_id)
 
     def _lose_replicas(self) -> None:
         """Silently delete the replicas of some chunks from all disks but one."""

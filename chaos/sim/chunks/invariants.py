@@ -84,7 +84,7 @@ class InvariantChecker:
             if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
                 self._check_zones(chunk_id, chunk, "acknowledged")
             if before is not None and before.count and before.holders != chunk.holders:
-                self._check_dropped_holders(chunk_id, parse_scheme(scheme).disks, before, chunk)
+                self._check_dropped_replicas(chunk_id, parse_scheme(scheme).disks, before, chunk)
 
     def _forget_chunk_row(self, chunk_id: bytes, scheme: bytes) -> None:
         schemes = self.rows.get(chunk_id)
@@ -132,7 +132,7 @@ class InvariantChecker:
         if not self.is_readable(chunk_id):
             self._world.fail("durability", f"no intact replica of chunk {chunk_id.hex()[:8]} is left: {chunk}")
 
-    def _check_dropped_holders(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
+    def _check_dropped_replicas(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
         dropped = self.registered.keys() & set(before.holders).difference(after.holders)
         if dropped and len(self.registered.keys() & set(after.holders)) < copies:
             self._world.fail(

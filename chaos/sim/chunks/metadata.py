@@ -35,7 +35,7 @@ _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
 
-class WatchedRows(MemoryRows):
+class ChangeTrackingRows(MemoryRows):
     """In-memory rows that record which chunk rows and disk rows have changed. They skip the checksum over all rows (the
     set hash), because nothing compares it."""
 
@@ -59,9 +59,9 @@ class SimulatedMetadata:
         world: World,
         on_change: Callable[[list[bytes], AnyCommand], None],
         level: int = LEVEL,
-        rows: WatchedRows | None = None,
+        rows: ChangeTrackingRows | None = None,
     ) -> None:
-        self.rows = WatchedRows() if rows is None else rows
+        self.rows = ChangeTrackingRows() if rows is None else rows
         initialize_state_rows(self.rows, level)
         self.available_from = -math.inf
         self._machine = Machine(self.rows)

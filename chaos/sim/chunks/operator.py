@@ -43,7 +43,7 @@ class Operator:
         self._cluster = cluster
         self._world = cluster.world
         self._coding = None if cluster.world.stripes is None else cluster.world.stripes.scheme
-        self._admin = Admin(cluster.world.config, *cluster.connect(Process(cluster.world, "operator")))
+        self._admin = Admin(cluster.world.config, *cluster.create_clients(Process(cluster.world, "operator")))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep the operator's connections open until cancelled.

@@ -59,7 +59,7 @@ class StripeChecker(InvariantChecker):
             self._world.fail("durability", f"too few intact fragments of stripe {chunk.stripe.hex()[:8]} are left")
 
     @override
-    def _check_dropped_holders(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
+    def _check_dropped_replicas(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
         good = self.registered.keys() & self.disks_with_intact_replica(chunk_id)
         if self.registered.keys() & {*before.holders}.difference(after.holders):
             if not good.isdisjoint(before.holders) and good.isdisjoint(after.holders):

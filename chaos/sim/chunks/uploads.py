@@ -98,7 +98,7 @@ class Uploader:
 
     async def _renew(self, pending: PendingChunks, scope: trio.CancelScope) -> None:
         with scope:
-            await pending.renew_forever()
+            await pending.keep_protected_from_gc()
 
     async def _replicate_chunks(self, pending: PendingChunks, chunk_ids: Sequence[bytes], *, slow: bool) -> None:
         for chunk_id in chunk_ids:

@@ -67,7 +67,7 @@ class Workload:
         world, random = self._world, self._world.random
         while True:
             await self._world.clock.sleep(2 * PAUSE_S * random.random())
-            if not world.take_operation():
+            if not world.try_start_operation():
                 return
             operation = random.choice(self._operations)
             share = ARCHIVE_SHARE if world.counts["operations"] > ARCHIVE_FILLED else 0.5

@@ -79,7 +79,7 @@ class World:
         machine."""
         return EPOCH_MS + int(trio.current_time() * 1000)
 
-    def take_operation(self) -> bool:
+    def try_start_operation(self) -> bool:
         """Count one more client operation as started. Return False if the run has no operations left."""
         if not self.operations_left:
             return False

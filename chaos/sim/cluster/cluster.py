@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from chaos.sim.cluster.client import Client
-from chaos.sim.cluster.direct_reader import DirectReader, HostReader, ListingReader, RemoteReader
+from chaos.sim.cluster.direct_reader import DirectReader, ListingReader, LocalMemberReader, RemoteReader
 from chaos.sim.cluster.environment import Environment
 from chaos.sim.cluster.member import Member
 from chaos.sim.cluster.process import Process
@@ -42,7 +42,7 @@ class Cluster(Environment):
             world.schedule(world.random_delay(0.3), client.start_next_call)
         for number in range(1, DIRECT_READERS + 1):
             DirectReader(self, number, lambda: self.clients).schedule_next_read()
-        HostReader(self, DIRECT_READERS + 1, lambda: self.clients).schedule_next_read()
+        LocalMemberReader(self, DIRECT_READERS + 1, lambda: self.clients).schedule_next_read()
         RemoteReader(self, DIRECT_READERS + 2, lambda: self.clients).schedule_next_read()
         ListingReader(self, DIRECT_READERS + 2 + 1, lambda: self.clients).schedule_next_read()
 
@@ -66,7 +66,7 @@ class Cluster(Environment):
         """Return the processes of all running members."""
         return [member.process for member in self.members.values() if member.process is not None]
 
-    def _running_members(self) -> list[Process] | None:
+    def _member_processes_if_all_running(self) -> list[Process] | None:
         """Return the processes of the members in the committed membership, or None if any of them is down."""
         slots = self.checker.membership.assignments
         running = [process for process in self.running_processes() if process.slot in slots]
@@ -82,12 +82,14 @@ class Cluster(Environment):
     def agreed_leader(self) -> int | None:
         """Return the slot of the leader that all members follow in the same term, or None if they do not agree on
         one."""
-        views = {(each.logic.status.leader, each.logic.status.term) for each in self._running_members() or ()}
+        views = {
+            (each.logic.status.leader, each.logic.status.term) for each in self._member_processes_if_all_running() or ()
+        }
         return views.pop()[0] if len(views) == 1 else None
 
     def describe_divergence(self) -> str | None:
         """Describe how the members differ from each other or from the committed log. Return None if they all agree."""
-        running = self._running_members()
+        running = self._member_processes_if_all_running()
         if running is None:
             return f"only {len(self.running_processes())} members are running"
         states = {(each.journal.last_index, each.database.applied, each.database.set_hash) for each in running}

@@ -132,7 +132,7 @@ class DirectReader:
         return True
 
 
-class HostReader(DirectReader):
+class LocalMemberReader(DirectReader):
     """A simulated API process that reads the database of the member on its own host. It picks that member again for
     each read, and requests the published statuses (notices) of the members on other hosts."""
 

@@ -22,7 +22,7 @@ from chaos.sim.cluster.disk import MemoryDisk
 from chaos.sim.cluster.environment import Environment, initial_incarnation
 from chaos.sim.cluster.host import HostedProcess, Machine
 from chaos.sim.oracle.invariants import Violation
-from chaos.sim.oracle.journal_model import WatchedJournal
+from chaos.sim.oracle.journal_model import ModelCheckedJournal
 from cluster.errors import Corrupt, Unavailable
 from metaraft.journal.journal import Journal
 from metaraft.raft.core import RaftCore
@@ -60,7 +60,7 @@ class MemberProcess(HostedProcess, ABC):
         super().__init__(member, pid, member.cluster.network)
         cluster, world = member.cluster, member.world
         self.cluster, self.slot = cluster, member.slot
-        self.journal = WatchedJournal.open(
+        self.journal = ModelCheckedJournal.open(
             JOURNAL,
             cluster_id=CLUSTER_ID,
             slot=member.slot,
@@ -238,7 +238,7 @@ class Member[P: MemberProcess](Machine[P]):
             return self.world.random.randint(0, length)
         return length if self.world.chance(keeps) else 0
 
-    def crash_point(self) -> None:
+    def crash_if_scheduled(self) -> None:
         """Mark a point at which the process can crash. Raises Crash if a crash is scheduled for this point."""
         if self.crash_after is not None:
             self.crash_after -= 1
@@ -246,7 +246,7 @@ class Member[P: MemberProcess](Machine[P]):
                 raise Crash
 
     def _on_disk_call(self, name: str) -> None:
-        self.crash_point()
+        self.crash_if_scheduled()
         if self.fsyncs_fail and name == "fdatasync":
             self.fsyncs_fail = False
             raise OSError(5, "Input/output error")

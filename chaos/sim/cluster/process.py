@@ -2,7 +2,7 @@
 
 In virtual time, the Ready loop follows `metaraft.server.ready_loop`, the apply loop follows `metaraft.storage.applier`,
 and the leader's periodic `LeaderUpdate` and log compaction follow `metaraft.server.member`. The process may die between
-any two of their steps and at each disk call (`Member.crash_point`).
+any two of their steps and at each disk call (`Member.crash_if_scheduled`).
 """
 
 import math
@@ -33,7 +33,7 @@ LINGER_S = 0.03
 varies with the load."""
 
 
-class _Reply(NamedTuple):
+class _CallResponder(NamedTuple):
     """Sends the response to one call of a client."""
 
     network: Network
@@ -70,7 +70,7 @@ class Process(MemberProcess):
         self.notice = b""
         """The encoded status that the member publishes in shared memory for direct reads. It stays readable after the
         process exits."""
-        self._publish_notice()
+        self._publish_status_for_readers()
 
     def begin(self) -> None:
         """Connect to the other members, and start the loops."""
@@ -100,7 +100,7 @@ class Process(MemberProcess):
         self.lost_power = power_cut
         super().disconnect(power_cut=power_cut)
 
-    def _publish_notice(self) -> None:
+    def _publish_status_for_readers(self) -> None:
         status, keys = self.logic.status, self.logic.unapplied.keys
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
@@ -121,7 +121,7 @@ class Process(MemberProcess):
         self.wake()
 
     def _send(self, slot: int, message: Message) -> None:
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self.cluster.checker.on_message_sent(self.slot, slot, message)
         self.world.trace(self.member.name, "to S{}: {}", slot, message)
         self._send_frame(slot, Method.RAFT, encode_message(self.member.incarnation, message))
@@ -132,7 +132,7 @@ class Process(MemberProcess):
 
     def _send_snapshot(self, slot: int, frame: Frame) -> None:
         """Send a frame of a snapshot transfer."""
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self.world.trace(self.member.name, "to S{}: {}", slot, frame)
         to, stream = self.cluster.members[slot], self.channels[slot].outgoing
         self.network.send(stream, PIECE_BYTES, to.deliver, Process.receive_snapshot, self.slot, frame)
@@ -184,7 +184,7 @@ class Process(MemberProcess):
                 status.safe_cut,
                 self.logic.state_time_ms(self.world.now, self.member.wall_ms),
                 need_snapshot=status.needs_snapshot,
-                retained=retention.hold_start_indexes,
+                retained=retention.retention_start_by_slot,
                 needed_from=retention.needed_from,
                 sources=self._reports.snapshot_sources(lags),
                 commit=status.commit,
@@ -196,7 +196,7 @@ class Process(MemberProcess):
         due = self.journal.bytes > self.cluster.limits.journal_segment_bytes and self.world.now >= self._cut_at
         if due and below > self.journal.first_index:
             self._cut_at = self.world.now + LOG_COMPACTION_INTERVAL_S
-            self.member.crash_point()
+            self.member.crash_if_scheduled()
             self._cut_below = max(self._cut_below, min(below, self.database.sync()))
             self.wake()
         self.call_later(STATUS_EXCHANGE_INTERVAL_S, self._run_periodic_tasks)
@@ -207,7 +207,7 @@ class Process(MemberProcess):
         self, incoming: Stream, deliver: Callable[..., None], call: int, method: Method, body: bytes, remaining_s: float
     ) -> None:
         """Handle a status, read or commit call from a client."""
-        logic, reply = self.logic, _Reply(self.network, incoming, deliver, call)
+        logic, reply = self.logic, _CallResponder(self.network, incoming, deliver, call)
         deadline = self.world.now + remaining_s
         state_time_ms = logic.state_time_ms(self.world.now, self.member.wall_ms)
         if method == Method.STATUS:
@@ -244,12 +244,12 @@ class Process(MemberProcess):
         inbox, self._inbox = self._inbox, []
         before = self.logic.status
         ready = self.logic.step(inbox, self.world.now, self.member.wall_ms)
-        self._publish_notice()
+        self._publish_status_for_readers()
         self._trace_role_change(before, ready.status)
         self.cluster.checker.on_step(self.slot, self.pid, ready.status, self.journal)
         if self._lingering and self.logic.awaited_index > self.database.applied:
             self._execute_entries(self._slices)
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         for slot, message in ready.appends:
             self._send(slot, message)
         if ready.sync:
@@ -264,7 +264,7 @@ class Process(MemberProcess):
 
     def announce_slow_sync(self, waited_s: float) -> None:
         """Notify the other members that this member is waiting for a slow disk sync."""
-        for slot, message in self.core.record_slow_sync(waited_s):
+        for slot, message in self.core.build_slow_sync_keepalives(waited_s):
             self._send(slot, message)
 
     def _trace_role_change(self, before: CoreStatus, status: CoreStatus) -> None:
@@ -280,18 +280,18 @@ class Process(MemberProcess):
             )
 
     def _sync(self, ready: Ready) -> None:
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self.syncing = False
         if self.member.sync_crash_after is not None:
             self.member.crash_after, self.member.sync_crash_after = self.member.sync_crash_after, None
         self.journal.sync()
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self._after_sync(ready)
 
     def _after_sync(self, ready: Ready) -> None:
         for slot, message in ready.messages:
             self._send(slot, message)
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         if ready.status.commit > self._commit:
             self._commit = ready.status.commit
             self._schedule_apply()
@@ -306,7 +306,7 @@ class Process(MemberProcess):
     def _maintain_journal(self) -> None:
         if self._mark_idle_at <= self.world.now:
             self._mark_idle_at = math.inf
-            self.journal.write_idle_mark()
+            self.journal.write_sync_proof_record()
         if self._cut_below > self._cut_done:
             self._cut_done = self._cut_below
             self.journal.compact(self._cut_done)
@@ -336,10 +336,10 @@ class Process(MemberProcess):
         self._slices += 1
         self._lingering = False
         entries = self.journal.entries(self.database.applied + 1, self._commit + 1, SLICE_BYTES_MAX)
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         results = self.database.execute(entries, self.cluster.membership)
         self.cluster.checker.on_executed(self.slot, entries, results)
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self.logic.handle_executed_entries(
             [ExecutedEntry(entry.index, entry.term, each) for entry, each in zip(entries, results, strict=True)]
         )
@@ -348,13 +348,13 @@ class Process(MemberProcess):
         self.call_later(self.member.sync_s * self.world.random.random(), self._commit_transaction)
 
     def _commit_transaction(self) -> None:
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self.database.commit()
         self.cluster.checker.on_applied(self.slot, self.database.applied, self.database.set_hash)
-        self.member.crash_point()
+        self.member.crash_if_scheduled()
         self._applying = False
         self.logic.unapplied.record_applied(self.database.applied)
-        self._publish_notice()
+        self._publish_status_for_readers()
         self._serve_reads()
         self._schedule_apply()
 

@@ -95,7 +95,7 @@ class Workload:
         key = self._number.to_bytes(8, "big") + self._made.to_bytes(8, "big")
         return Request(self._random.choice(TIMEOUTS_S), content, key)
 
-    def _random_location(self) -> tuple[str, str]:
+    def _random_bucket_and_key(self) -> tuple[str, str]:
         return self._random.choice(BUCKETS), self._random.choice(KEYS)
 
     def _unique_value(self) -> bytes:
@@ -103,7 +103,7 @@ class Workload:
         return b"%d-%d-" % (self._number, self._made) + b"." * self._random.choice((0, 10, 200, 900))
 
     def _put(self) -> PutObject:
-        bucket, key = self._random_location()
+        bucket, key = self._random_bucket_and_key()
         return self._put_value(bucket, key, self._unique_value(), Condition())
 
     def _put_value(self, bucket: str, key: str, data: bytes, condition: Condition) -> PutObject:
@@ -112,11 +112,11 @@ class Workload:
         return PutObject(bucket, bucket_id, key, len(data), etag, "text/plain", Inline(data), condition=condition)
 
     def _put_if_absent(self) -> AnyCommand:
-        bucket, key = self._random_location()
+        bucket, key = self._random_bucket_and_key()
         return self._put_value(bucket, key, self._unique_value(), Condition(if_none_match=("*",)))
 
     def _put_if_match(self) -> PutObject:
-        bucket, key = self._random_location()
+        bucket, key = self._random_bucket_and_key()
         etag = self._etags.get((bucket, key))
         condition = Condition(if_match=(etag,)) if etag else Condition(if_none_match=("*",))
         return self._put_value(bucket, key, self._unique_value(), condition)
@@ -138,7 +138,7 @@ class Workload:
         return refs, tuple(StoredChunk(name, CHUNK_BYTES, acks) for name in dict.fromkeys(names))
 
     def _put_chunks(self) -> PutObject:
-        bucket, key = self._random_location()
+        bucket, key = self._random_bucket_and_key()
         refs, stored = self._random_stored_chunks(self._random.randint(1, 3))
         size = CHUNK_BYTES * len(refs)
         self._made += 1
@@ -147,7 +147,7 @@ class Workload:
         return PutObject(bucket, self._bucket_ids.get(bucket, 1), key, size, etag, "text/plain", body, stored)
 
     def _delete(self) -> AnyCommand:
-        bucket, key = self._random_location()
+        bucket, key = self._random_bucket_and_key()
         etag = self._etags.get((bucket, key))
         condition = Condition(if_match=(etag,)) if etag and self._random.random() < 0.3 else Condition()
         if key in _DELETED_WITH_OTHERS:
@@ -157,7 +157,7 @@ class Workload:
     def _rename(self) -> RenameObject:
         """Return a random rename command, usually for an object that the client has seen."""
         bucket, source = self._random.choice(
-            [*(location for location, etag in self._etags.items() if etag), self._random_location()]
+            [*(location for location, etag in self._etags.items() if etag), self._random_bucket_and_key()]
         )
         condition = Condition(if_none_match=("*",)) if self._random.random() < 0.3 else Condition()
         return RenameObject(bucket, source, self._random.choice(KEYS), condition=condition)
@@ -166,8 +166,8 @@ class Workload:
         """Return a random transaction on both buckets. Often one of its later operations is refused."""
         makers: tuple[Callable[[], Operation], ...] = (
             *(self._put, self._put, self._put_chunks, self._put_chunks, self._put_if_match, self._rename),
-            lambda: DeleteObject(*self._random_location()),
-            lambda: CheckObject(*self._random_location(), Condition(if_none_match=("*",))),
+            lambda: DeleteObject(*self._random_bucket_and_key()),
+            lambda: CheckObject(*self._random_bucket_and_key(), Condition(if_none_match=("*",))),
         )
         return Transact(tuple(make() for make in self._random.choices(makers, k=self._random.randint(2, 4))))
 
@@ -185,7 +185,7 @@ class Workload:
         """Return a random step of a multipart upload: create it, put a part, list its parts, complete it or abort
         it."""
         if not self._uploads or (len(self._uploads) < 3 and self._random.random() < 0.2):
-            bucket, key = self._random_location()
+            bucket, key = self._random_bucket_and_key()
             self._made += 1
             return CreateUpload(bucket, key, (self._number << 32 | self._made).to_bytes(8, "big"), "text/plain")
         bucket, key, upload_id = self._random.choice(self._uploads)
@@ -209,7 +209,7 @@ class Workload:
             return CompleteUpload(bucket, key, upload_id, generation, numbers, etag)
         return AbortUpload(bucket, key, upload_id)
 
-    def _dereference(self) -> AnyCommand:
+    def _release_chunk_references(self) -> AnyCommand:
         return ReleaseChunkReferences(self._random.choice((1, 3, 100)))
 
     def _mark_garbage(self) -> AnyCommand:
@@ -221,7 +221,7 @@ class Workload:
         return DeleteBucket(name, choice < 0.15) if choice < 0.3 else CreateBucket(name, "owner", SCHEME)
 
     def _get(self) -> AnyQuery:
-        return GetObject(*self._random_location(), with_holders=self._random.random() < 0.5)
+        return GetObject(*self._random_bucket_and_key(), with_holders=self._random.random() < 0.5)
 
     def _get_counter(self) -> AnyQuery:
         return GetObject(self._random.choice(BUCKETS), self._random.choice(COUNTERS))
@@ -279,10 +279,10 @@ class Workload:
             case SpaceFound(space):
                 self._revision = space.revision
             case _:
-                self._forget_target(request)
+                self._forget_missing_object_or_upload(request)
         return None
 
-    def _forget_target(self, request: Request) -> None:
+    def _forget_missing_object_or_upload(self, request: Request) -> None:
         """Forget the ETag or the multipart upload that a request referred to, because the response shows that the
         object does not exist or that the upload is finished."""
         match request.query or request.command:
@@ -309,7 +309,7 @@ _REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._snapshot_command: 5,
     Workload._get_from_snapshot: 4,
     Workload._upload_step: 18,
-    Workload._dereference: 5,
+    Workload._release_chunk_references: 5,
     Workload._mark_garbage: 2,
     Workload._create_or_delete_bucket: 2,
     Workload._get: 14,

@@ -46,19 +46,19 @@ class FigureEight(Scenario):
         """Hold back everything that the new leader sends, while its votes still reach it."""
         self.hold_frames([self._successor], self.followers)
         self.partition(self._old, [self._successor])
-        self.when(self._successor_has_own_entry, self._reelect_old_side)
+        self.when(self._successor_has_own_entry, self._elect_member_with_old_entry)
 
     def _successor_has_own_entry(self) -> bool:
         return self.leader_among([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
 
-    def _reelect_old_side(self) -> None:
+    def _elect_member_with_old_entry(self) -> None:
         """Step (c) of figure 8: isolate the second leader, so that the members that voted for it elect one of the two
         members that have the old entry."""
         self.partition([self._successor], self.cluster.slots)
         self.reconnect(self._old, self._voters)
-        self.when(self._old_side_leads_again, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
+        self.when(self._member_with_old_entry_leads, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
 
-    def _old_side_leads_again(self) -> bool:
+    def _member_with_old_entry_leads(self) -> bool:
         self._again = self.leader_among(self._old, self._term) or 0
         return bool(self._again)
 
@@ -70,9 +70,9 @@ class FigureEight(Scenario):
     def _hold_appends(self) -> None:
         """Hold back the leader's next appends, but not the responses to its earlier appends."""
         self.hold_frames([self._again], self._voters)
-        self.when(self._leader_counts_majority, self._overwrite_old_entry)
+        self.when(self._leader_knows_majority_has_entry, self._overwrite_old_entry)
 
-    def _leader_counts_majority(self) -> bool:
+    def _leader_knows_majority_has_entry(self) -> bool:
         """Return whether the leader knows that a majority has the old entry."""
         status = self.status(self._again)
         matches = () if status is None else status.match.values()

@@ -33,7 +33,7 @@ SCENARIO_S_MAX = 20.0
 """How long a scenario may continue after fault injection stops. A scenario has a few steps of at most a few seconds
 each."""
 
-type Inject = Callable[[Faults], bool]
+type Inject = Callable[[RaftFaultInjector], bool]
 """A function that injects one fault. It returns False if the fault is not possible in the current state."""
 
 KINDS: dict[str, Inject] = {}
@@ -63,7 +63,7 @@ def fault_kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inje
     return register
 
 
-class Faults:
+class RaftFaultInjector:
     """Injects random faults into one simulated cluster. The seed picks a few kinds of faults."""
 
     def __init__(self, cluster: Cluster, scenarios: Sequence[str] = SCENARIOS) -> None:

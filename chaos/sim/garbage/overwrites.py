@@ -8,7 +8,7 @@ independent, so each of these shards gets exactly its load of a full day, but th
 import trio
 
 from api.steward.horizon import round_period_s
-from chaos.sim.garbage.site import Site
+from chaos.sim.garbage.site import GarbageCollectionCluster
 from chaos.sim.simulate import Outcome
 from chunkd.store.seen_revisions import SHARDS
 
@@ -27,7 +27,7 @@ _OBJECT_CHUNKS_MAX = 200
 def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARDS) -> Outcome:
     """Overwrite one object for `seconds`, and check that the disk and the daemon's memory hold only the recent puts."""
 
-    async def overwrite(site: Site) -> None:
+    async def overwrite(site: GarbageCollectionCluster) -> None:
         world, (daemon,), per_s = site.world, site.daemons, PUTS_PER_S * shards / SHARDS
         round_s = round_period_s(world.config.timings, nearly_full=False)
         recent = round(per_s * (horizon_s + LATE_PERIODS * round_s))
@@ -42,4 +42,4 @@ def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARD
                 )
             await trio.sleep(chunks / per_s)
 
-    return Site(seed, 1, horizon_s).run_scenario(overwrite)
+    return GarbageCollectionCluster(seed, 1, horizon_s).run_scenario(overwrite)

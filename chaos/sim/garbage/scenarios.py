@@ -10,7 +10,7 @@ from itertools import batched
 import trio
 
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.garbage.site import BUCKET, Site
+from chaos.sim.garbage.site import BUCKET, GarbageCollectionCluster
 from chaos.sim.simulate import Outcome
 from metaraft.protocol.commands.backups import BackupProgress, ReportBackup, StartBackup
 from metaraft.protocol.commands.buckets import SetScheme
@@ -23,15 +23,17 @@ from metaraft.rows.pause import PAUSE_KEY
 
 HORIZON_S = 30.0
 
-type Scenario = Callable[[Site], Awaitable[None]]
+type Scenario = Callable[[GarbageCollectionCluster], Awaitable[None]]
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None, scenario: Scenario | None = None) -> Outcome:
     """Play one garbage collection scenario. By default, consecutive seeds cycle through all scenarios."""
-    return Site(seed, 3, HORIZON_S, transcript).run_scenario(scenario or SCENARIOS[seed % len(SCENARIOS)])
+    return GarbageCollectionCluster(seed, 3, HORIZON_S, transcript).run_scenario(
+        scenario or SCENARIOS[seed % len(SCENARIOS)]
+    )
 
 
-async def check_down_disk(site: Site) -> None:
+async def check_garbage_on_offline_disk(site: GarbageCollectionCluster) -> None:
     """Check that the garbage on a disk that is down is marked only once, and is deleted when the disk returns."""
     make_garbage(site, 10)
     await trio.sleep_until(25)
@@ -44,7 +46,7 @@ async def check_down_disk(site: Site) -> None:
     await _expect_replicas(site, 52, [0, 0, 0])
 
 
-async def check_slow_disk(site: Site) -> None:
+async def check_slow_disk_delays_no_others(site: GarbageCollectionCluster) -> None:
     """Check that a slow disk delays neither the other disks nor later garbage, and eventually deletes the garbage that
     its full queue had to skip."""
     site.delete_call_s[site.daemons[0]] = 15.0
@@ -56,14 +58,14 @@ async def check_slow_disk(site: Site) -> None:
     await _expect_replicas(site, 56, [0, 0, 0])
 
 
-async def check_deletion_backlog(site: Site) -> None:
+async def check_deletion_backlog(site: GarbageCollectionCluster) -> None:
     """Check that the disks work through a backlog of ten seconds of deletions with hardly any pause."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 1.0))
     make_garbage(site, 1000)
     await _expect_replicas(site, 48, [0, 0, 0])
 
 
-async def check_horizon_during_slow_marking(site: Site) -> None:
+async def check_horizon_during_slow_marking(site: GarbageCollectionCluster) -> None:
     """Check that the garbage collection horizon (the revision before which unreferenced chunks may be deleted) keeps
     advancing while marking waits for slow disks."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 15.0))
@@ -78,7 +80,7 @@ async def check_horizon_during_slow_marking(site: Site) -> None:
     )
 
 
-async def check_backup_holds_garbage(site: Site) -> None:
+async def check_backup_holds_garbage(site: GarbageCollectionCluster) -> None:
     """Check that garbage which a running backup needs is kept, and is deleted when the backup finishes."""
     revision = site.commit(StartBackup("/backup", "host", full=True)).revision
     make_garbage(site, 10)
@@ -87,7 +89,7 @@ async def check_backup_holds_garbage(site: Site) -> None:
     await _expect_replicas(site, 45, [0, 0, 0])
 
 
-async def check_daemon_restart(site: Site) -> None:
+async def check_daemon_restart(site: GarbageCollectionCluster) -> None:
     """Check that a restarted daemon refuses deletions for `HORIZON_S`, and that the steward retries them afterwards."""
     await trio.sleep_until(30)
     make_garbage(site, 10)
@@ -97,7 +99,7 @@ async def check_daemon_restart(site: Site) -> None:
     await _expect_replicas(site, 100, [0, 0, 0])
 
 
-async def check_late_acknowledgement(site: Site) -> None:
+async def check_late_acknowledgement(site: GarbageCollectionCluster) -> None:
     """Check that a replica is also deleted if it is registered after the collector has already passed its chunk."""
     (chunk_id,) = make_garbage(site, 1)
     await trio.sleep_until(25)
@@ -107,7 +109,7 @@ async def check_late_acknowledgement(site: Site) -> None:
     await _expect_replicas(site, 100, [1, 0, 0])
 
 
-async def check_acknowledgements_expire(site: Site) -> None:
+async def check_acknowledgements_expire(site: GarbageCollectionCluster) -> None:
     """Check that chunk daemons drop their in-memory records of old acknowledged puts even if there is no garbage to
     delete."""
     site.put_object("kept", [site.world.random.randbytes(32)])
@@ -121,7 +123,7 @@ async def check_acknowledgements_expire(site: Site) -> None:
     )
 
 
-async def check_paused_cluster(site: Site) -> None:
+async def check_paused_cluster_deletes_nothing(site: GarbageCollectionCluster) -> None:
     """Check that while a restored cluster is paused, chunk daemons delete nothing but still drop their in-memory
     records of old acknowledged puts."""
     site.state.rows.put(PAUSE_KEY, b"")
@@ -131,7 +133,7 @@ async def check_paused_cluster(site: Site) -> None:
     await _expect_replicas(site, 45, [11, 11, 11])
 
 
-async def check_reuse_of_queued_garbage(site: Site) -> None:
+async def check_reuse_of_queued_garbage(site: GarbageCollectionCluster) -> None:
     """Check that garbage chunks survive if they are referenced again while they wait in a deletion queue.
 
     The chunks stay in the queue until the garbage collection horizon has also passed the time of their reuse.
@@ -146,7 +148,7 @@ async def check_reuse_of_queued_garbage(site: Site) -> None:
     _expect_intact(site, ids)
 
 
-async def check_late_deletion(site: Site) -> None:
+async def check_late_deletion(site: GarbageCollectionCluster) -> None:
     """Check that a delayed deletion does not remove a chunk that was stored again.
 
     The deletion arrives after the daemon has forgotten the new put, and after an old put of a chunk with the same id
@@ -164,7 +166,7 @@ async def check_late_deletion(site: Site) -> None:
         _expect_intact(site, ids)
 
 
-async def check_surplus_replicas(site: Site) -> None:
+async def check_surplus_replicas(site: GarbageCollectionCluster) -> None:
     """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without waiting for the
     periodic search for orphaned replicas."""
     site.scheme = Replicated(2)
@@ -178,22 +180,22 @@ async def check_surplus_replicas(site: Site) -> None:
 
 
 SCENARIOS: tuple[Scenario, ...] = (
-    check_down_disk,
-    check_slow_disk,
+    check_garbage_on_offline_disk,
+    check_slow_disk_delays_no_others,
     check_deletion_backlog,
     check_horizon_during_slow_marking,
     check_backup_holds_garbage,
     check_daemon_restart,
     check_late_acknowledgement,
     check_acknowledgements_expire,
-    check_paused_cluster,
+    check_paused_cluster_deletes_nothing,
     check_reuse_of_queued_garbage,
     check_late_deletion,
     check_surplus_replicas,
 )
 
 
-def make_garbage(site: Site, chunks: int) -> list[bytes]:
+def make_garbage(site: GarbageCollectionCluster, chunks: int) -> list[bytes]:
     """Store and delete this number of chunks, and return their ids."""
     ids = [site.world.random.randbytes(32) for _ in range(chunks)]
     for batch in batched(ids, 500, strict=False):
@@ -202,13 +204,13 @@ def make_garbage(site: Site, chunks: int) -> list[bytes]:
     return ids
 
 
-async def _expect_replicas(site: Site, at: float, expected: list[int]) -> None:
+async def _expect_replicas(site: GarbageCollectionCluster, at: float, expected: list[int]) -> None:
     await trio.sleep_until(at)
     found = [len(daemon.disk.replicas) for daemon in site.daemons]
     site.require(found == expected, "pace", f"after {at} s the disks have {found} replicas, not {expected}")
 
 
-def _expect_intact(site: Site, ids: list[bytes]) -> None:
+def _expect_intact(site: GarbageCollectionCluster, ids: list[bytes]) -> None:
     found = site.state.answer(GetHolders(site.scheme, tuple(ids)))
     assert isinstance(found, HoldersFound)
     for daemon in site.daemons:

@@ -37,7 +37,7 @@ class _CountingState(SimulatedMetadata):
         return result
 
 
-class Site:
+class GarbageCollectionCluster:
     """A small simulated cluster in which a garbage collection scenario runs.
 
     `delete_call_s` has the time that each daemon needs for a delete call. The default is one operation of a spinning
@@ -57,7 +57,7 @@ class Site:
         configured = tuple(daemon.node for daemon in self.daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
 
-    def run_scenario(self, scenario: Callable[["Site"], Awaitable[None]]) -> Outcome:
+    def run_scenario(self, scenario: Callable[["GarbageCollectionCluster"], Awaitable[None]]) -> Outcome:
         """Run a scenario while the steward runs, and return the outcome."""
         call_s = self.delete_call_s
 

@@ -14,7 +14,7 @@ import trio
 
 from chaos.sim.chunks.world import Process
 from chaos.sim.lifecycle.invariants import BucketContents
-from chaos.sim.lifecycle.metadata import ClockedWorld
+from chaos.sim.lifecycle.metadata import SkewedClockWorld
 from cluster.errors import Unavailable
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import ApplyExpiries
@@ -33,7 +33,7 @@ type _VersionSummary = tuple[int, bool, bool, int, str]
 class FeedChecker:
     """Checks the feed entries that each command records, and keeps all changes that were ever recorded."""
 
-    def __init__(self, world: ClockedWorld, rows: Reader) -> None:
+    def __init__(self, world: SkewedClockWorld, rows: Reader) -> None:
         self._world = world
         self._rows = rows
         self._last: dict[str, BucketContents] = {}
@@ -46,7 +46,7 @@ class FeedChecker:
         return 0 if feed is None else feed.floor
 
     @contextmanager
-    def watch(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that the recorded changes match its effect."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
@@ -92,13 +92,13 @@ def _version_summary(version: Version) -> _VersionSummary:
     return version.revision, version.null, isinstance(version.body, DeleteMarker), version.size, version.etag
 
 
-class Target:
+class SimulatedFeedTarget:
     """A simulated notification target that records what one change feed subscription has delivered.
 
     It rejects all deliveries while it is down, and the changes of the key in `rejected_key`.
     """
 
-    def __init__(self, world: ClockedWorld, checker: FeedChecker, bucket: str, *, blocks: bool) -> None:
+    def __init__(self, world: SkewedClockWorld, checker: FeedChecker, bucket: str, *, blocks: bool) -> None:
         self._world = world
         self._checker = checker
         self._bucket = bucket
@@ -155,13 +155,13 @@ class Target:
         return None
 
 
-class Delivery:
+class FeedDeliveryHandler:
     """Passes the changes of one subscription from a steward to its simulated target. It implements
     `api.core.feed.follower.ChangeHandler`."""
 
     parallel = 4
 
-    def __init__(self, target: Target, sender: Process) -> None:
+    def __init__(self, target: SimulatedFeedTarget, sender: Process) -> None:
         self._target = target
         self._sender = sender
 
@@ -177,8 +177,8 @@ class Delivery:
 
 @asynccontextmanager
 async def open_delivery(
-    targets: dict[tuple[str, str], Target], sender: Process, feed: Feed, subscription: Subscription
-) -> AsyncIterator[Delivery]:
+    targets: dict[tuple[str, str], SimulatedFeedTarget], sender: Process, feed: Feed, subscription: Subscription
+) -> AsyncIterator[FeedDeliveryHandler]:
     """Yield a handler that delivers to the subscription's target. `targets` is keyed by bucket and subscription
     name."""
-    yield Delivery(targets[feed.bucket, subscription.name], sender)
+    yield FeedDeliveryHandler(targets[feed.bucket, subscription.name], sender)

@@ -13,7 +13,7 @@ from datetime import datetime
 import msgspec
 
 from api.core.operations.lifecycle.configuration import Configuration, Expiration, Rule
-from chaos.sim.lifecycle.metadata import ClockedWorld
+from chaos.sim.lifecycle.metadata import SkewedClockWorld
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import ApplyExpiries
 from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version
@@ -124,14 +124,14 @@ def _rule_applies(rule: Rule, key: str, version: Version) -> bool:
 class LifecycleChecker:
     """Checks that each `ApplyExpiries` command removes only what is due. `revision` returns the newest revision."""
 
-    def __init__(self, world: ClockedWorld, rows: Reader, revision: Callable[[], int]) -> None:
+    def __init__(self, world: SkewedClockWorld, rows: Reader, revision: Callable[[], int]) -> None:
         self._world = world
         self._rows = rows
         self._revision = revision
         self._true_ms = [0]  # the true time at which each revision was created
 
     @contextmanager
-    def watch(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that it expired only what was due."""
         before = (
             BucketContents(self._rows, command.bucket)

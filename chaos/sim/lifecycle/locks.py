@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 from api.runtime.http.version_ids import version_id_of
 from chaos.sim.lifecycle.invariants import BucketContents
-from chaos.sim.lifecycle.metadata import ClockedWorld
+from chaos.sim.lifecycle.metadata import SkewedClockWorld
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.locks import SetLegalHold
@@ -27,13 +27,13 @@ from metaraft.rows.schema import Reader
 class LockChecker:
     """Checks the invariants of object lock after each command."""
 
-    def __init__(self, world: ClockedWorld, rows: Reader) -> None:
+    def __init__(self, world: SkewedClockWorld, rows: Reader) -> None:
         self._world = world
         self._rows = rows
         self._last: dict[str, BucketContents] = {}
 
     @contextmanager
-    def watch(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that it has respected all object locks."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))

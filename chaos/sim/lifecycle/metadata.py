@@ -23,7 +23,7 @@ TEN_YEARS_MS = 3653 * 86_400_000
 _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 
 
-class ClockedWorld(World):
+class SkewedClockWorld(World):
     """A simulation in which the leader's wall clock is `ahead_ms` ahead of the true time."""
 
     def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock) -> None:
@@ -55,11 +55,11 @@ class ClockedWorld(World):
         self.leader.start_leading(floor_ms, trio.current_time(), self.wall_ms)
 
 
-class ClockedState(SimulatedMetadata):
+class SkewedClockMetadata(SimulatedMetadata):
     """The simulated metadata with the leader's clock. Each of the `watchers` wraps the application of every command in
     a context manager."""
 
-    def __init__(self, world: ClockedWorld) -> None:
+    def __init__(self, world: SkewedClockWorld) -> None:
         super().__init__(world, lambda _keys, _command: None)
         self._clocked = world
         self.watchers: list[Callable[[AnyCommand], AbstractContextManager[None]]] = []

@@ -10,7 +10,7 @@ from api.core.operations.lifecycle import stored
 from api.core.operations.lifecycle.configuration import parse
 from api.runtime.http.version_ids import version_id_of
 from chaos.sim.lifecycle.invariants import DAY_MS
-from chaos.sim.lifecycle.metadata import ClockedWorld
+from chaos.sim.lifecycle.metadata import SkewedClockWorld
 from cluster.errors import TrilithError
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
@@ -35,7 +35,7 @@ PAUSE_S = 0.1
 class Workload:
     """The simulated clients of one process in the lifecycle simulation."""
 
-    def __init__(self, world: ClockedWorld, meta: MetaCalls) -> None:
+    def __init__(self, world: SkewedClockWorld, meta: MetaCalls) -> None:
         self._world = world
         self._random = world.random
         self._meta = meta
@@ -66,7 +66,7 @@ class Workload:
     async def run_client(self) -> None:
         """Run one random operation after another, until the simulation has no operations left."""
         random = self._random
-        while self._world.take_operation():
+        while self._world.try_start_operation():
             await trio.sleep(2 * PAUSE_S * random.random())
             with suppress(TrilithError):
                 await random.choice(self._operations)(random.choice(BUCKETS), random.choice(KEYS))

@@ -22,7 +22,7 @@ import lmdb
 
 from chaos.crash.file_model import PAGE_BYTES
 from chaos.sim.machine.files import resolve_path
-from chaos.sim.machine.scheduler import WORLD, replace
+from chaos.sim.machine.scheduler import WORLD, replace_attributes
 
 _real_lmdb_open = lmdb.open
 
@@ -157,4 +157,4 @@ def _as_lmdb_errors() -> Iterator[None]:
 
 
 def install() -> None:
-    replace(lmdb, open=Environment)
+    replace_attributes(lmdb, open=Environment)

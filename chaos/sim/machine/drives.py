@@ -101,7 +101,7 @@ class DirectoryEntry(NamedTuple):
     text: str
 
 
-class _Move(NamedTuple):
+class _UnsyncedEntryChange(NamedTuple):
     """A change of a directory entry that is not durable yet.
 
     Creating a file is modelled as a move from the attic (the directory of removed files), and removing it as a move to
@@ -130,7 +130,7 @@ class Drive:
         self.on_removal: Callable[[str], object] = do_nothing
         self.changed: dict[Inode, None] = {}
         self._inodes: dict[int, Inode] = {}
-        self._moves: list[_Move] = []
+        self._moves: list[_UnsyncedEntryChange] = []
         self._numbers = itertools.count()
         for one in (folder, attic):
             one.mkdir(parents=True)
@@ -201,14 +201,16 @@ class Drive:
 
     def record_created(self, path: str) -> None:
         self.inode(path).touch()
-        self._record_move(_Move(self.inode(path), self._new_attic_entry(), self._entry_of(path), None))
+        self._record_move(
+            _UnsyncedEntryChange(self.inode(path), self._new_entry_for_removed_file(), self._entry_of(path), None)
+        )
 
     def remove(self, path: str) -> None:
-        inode, source, target = self.inode(path), self._entry_of(path), self._new_attic_entry()
+        inode, source, target = self.inode(path), self._entry_of(path), self._new_entry_for_removed_file()
         _rename(source, target)
         self.on_removal(path)
         self.free_bytes += inode.size if inode in self.changed else 0
-        self._record_move(_Move(inode, source, target, None))
+        self._record_move(_UnsyncedEntryChange(inode, source, target, None))
 
     def rename(self, path: str, new: str) -> None:
         inode, source, target, replaced = self.inode(path), self._entry_of(path), self._entry_of(new), None
@@ -217,9 +219,9 @@ class Drive:
         if Path(new).exists(follow_symlinks=False) and not (
             Path(new).is_dir(follow_symlinks=False) and posix.listdir(new)
         ):
-            _rename(target, replaced := self._new_attic_entry())
+            _rename(target, replaced := self._new_entry_for_removed_file())
         posix.rename(path, new)
-        self._record_move(_Move(inode, source, target, replaced))
+        self._record_move(_UnsyncedEntryChange(inode, source, target, replaced))
 
     # ---- power
 
@@ -247,13 +249,13 @@ class Drive:
 
     def erase(self) -> None:
         """Replace the contents of the drive with an empty directory. Open files stay usable."""
-        posix.mkdir(empty := self._attic_path / self._new_attic_entry().text)
+        posix.mkdir(empty := self._attic_path / self._new_entry_for_removed_file().text)
         self.swap_contents(empty)
 
     def copy_contents(self) -> Path:
         """Copy the current contents of the drive, and return the path of the copy, which can be passed to
         `swap_contents`."""
-        _copy_tree(self.folder, copy := self._attic_path / self._new_attic_entry().text)
+        _copy_tree(self.folder, copy := self._attic_path / self._new_entry_for_removed_file().text)
         return copy
 
     def swap_contents(self, other: Path) -> Path:
@@ -262,13 +264,13 @@ class Drive:
 
         Open files stay usable.
         """
-        posix.rename(self.folder, previous := self._attic_path / self._new_attic_entry().text)
+        posix.rename(self.folder, previous := self._attic_path / self._new_entry_for_removed_file().text)
         posix.rename(other, self.folder)
         self.inode(str(self.folder)).touch()
         self._moves = []
         return previous
 
-    def _make_moves_durable(self, is_chosen: Callable[[_Move], bool]) -> None:
+    def _make_moves_durable(self, is_chosen: Callable[[_UnsyncedEntryChange], bool]) -> None:
         """Make the selected directory changes durable, together with the earlier changes that they depend on."""
         needed: set[Inode | DirectoryEntry] = set()
         removed: set[Inode] = set()
@@ -284,7 +286,7 @@ class Drive:
                 left.append(move)
         self._moves = left[::-1]
 
-    def _record_move(self, move: _Move) -> None:
+    def _record_move(self, move: _UnsyncedEntryChange) -> None:
         self._moves.append(move)
         move.source.folder.touch()
         move.target.folder.touch()
@@ -293,7 +295,7 @@ class Drive:
         folder, _, text = path.rpartition("/")
         return DirectoryEntry(self.inode(folder), text)
 
-    def _new_attic_entry(self) -> DirectoryEntry:
+    def _new_entry_for_removed_file(self) -> DirectoryEntry:
         return DirectoryEntry(self._attic, str(next(self._numbers)))
 
 

@@ -13,7 +13,7 @@ from trio._core import _run, _thread_cache
 from trio.lowlevel import Abort, Task, current_task, reschedule, wait_task_rescheduled
 
 from chaos.sim.machine.network import NETWORK, Endpoint, os_error
-from chaos.sim.machine.scheduler import WORLD, deterministic_id, replace
+from chaos.sim.machine.scheduler import WORLD, deterministic_id, replace_attributes
 
 LOOP_ITERATION_S = 5e-6
 """The virtual time that one iteration of an event loop takes. It makes the clock advance even while a loop never
@@ -116,13 +116,13 @@ def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[i
 
 
 def install() -> None:
-    replace(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
+    replace_attributes(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
     # Without these hashes, memory addresses would decide the order in which tasks are cancelled and equal deadlines
     # expire.
-    replace(_run.Task, __hash__=lambda task: task._counter)
-    replace(_run.CancelStatus, __hash__=deterministic_id)
-    replace(_run.CancelScope, __hash__=deterministic_id)
+    replace_attributes(_run.Task, __hash__=lambda task: task._counter)
+    replace_attributes(_run.CancelStatus, __hash__=deterministic_id)
+    replace_attributes(_run.CancelScope, __hash__=deterministic_id)
     vars(_run)["id"] = deterministic_id
-    replace(_thread_cache, set_os_thread_name=None, IDLE_TIMEOUT=-1)
+    replace_attributes(_thread_cache, set_os_thread_name=None, IDLE_TIMEOUT=-1)
     WORLD.make_process_local(_thread_cache, "THREAD_CACHE", _thread_cache.ThreadCache)
-    replace(trio, open_signal_receiver=_open_signal_receiver)
+    replace_attributes(trio, open_signal_receiver=_open_signal_receiver)

@@ -20,7 +20,7 @@ from typing import Any
 from chaos.crash.file_model import PAGE_BYTES
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive, Inode
 from chaos.sim.machine.network import NETWORK, os_error
-from chaos.sim.machine.scheduler import WORLD, Process, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes, wall_time
 
 USER = 1000
 """The user id that owns all simulated files and processes."""
@@ -368,15 +368,23 @@ def _utime(path: Any, times: Any = None, **named: Any) -> None:
 
 
 def install() -> None:
-    replace(os, open=_open, close=_close, dup=lambda fd: share_descriptor(fd)(), statvfs=_statvfs, utime=_utime)
-    replace(os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync)
-    replace(os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=_fadvise)
-    replace(os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path)))
-    replace(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
-    replace(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)
-    replace(fcntl, flock=_lock)
-    replace(builtins, open=_builtin_open)
-    replace(io, open=_builtin_open)
+    replace_attributes(
+        os, open=_open, close=_close, dup=lambda fd: share_descriptor(fd)(), statvfs=_statvfs, utime=_utime
+    )
+    replace_attributes(
+        os, write=_pwrite, pwrite=_pwrite, pwritev=_pwritev, preadv=_preadv, fsync=_sync, fdatasync=_sync
+    )
+    replace_attributes(
+        os, pread=_pread, truncate=_truncate, ftruncate=_truncate, posix_fallocate=allocate, posix_fadvise=_fadvise
+    )
+    replace_attributes(
+        os, mkdir=_mkdir, rename=_rename, replace=_rename, listdir=lambda path=".": sorted(posix.listdir(path))
+    )
+    replace_attributes(os, **{name: partial(_remove, getattr(posix, name)) for name in ("unlink", "remove", "rmdir")})
+    replace_attributes(os, stat=_stat, fstat=_stat, lstat=partial(_stat, follow_symlinks=False), symlink=_symlink)
+    replace_attributes(fcntl, flock=_lock)
+    replace_attributes(builtins, open=_builtin_open)
+    replace_attributes(io, open=_builtin_open)
     vars(shutil).update(_USE_CP_SENDFILE=False, _USE_CP_COPY_FILE_RANGE=False)
     # The descriptor-based `rmtree` cannot be used: it compares simulated inode numbers from `os.fstat` with real ones
     # from `os.scandir`.

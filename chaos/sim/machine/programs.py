@@ -22,7 +22,7 @@ from outcome import Outcome, capture
 
 from chaos.sim.machine.files import DRIVES, USER, CallbackStream
 from chaos.sim.machine.network import NETWORK, open_pair, os_error
-from chaos.sim.machine.scheduler import WORLD, Host, Process, do_nothing, replace
+from chaos.sim.machine.scheduler import WORLD, Host, Process, do_nothing, replace_attributes
 
 CORES = 2
 MEMORY_PAGES = 2 << 20
@@ -94,9 +94,11 @@ class SimulatedPopen:
         return CallbackStream(take).as_text()
 
     def _run_main_block(self) -> int:
-        replace(sys, argv=self._module_argv, stdout=self._stdout, stderr=self._stderr)
+        replace_attributes(sys, argv=self._module_argv, stdout=self._stdout, stderr=self._stderr)
         if self._input:
-            replace(sys, stdin=io.TextIOWrapper(io.BufferedReader(io.BytesIO(self._input.encode())), "utf-8"))
+            replace_attributes(
+                sys, stdin=io.TextIOWrapper(io.BufferedReader(io.BytesIO(self._input.encode())), "utf-8")
+            )
         os.environ.update(self._environment)
         module = importlib.import_module(self._module_argv[0])
         if hasattr(module, "__path__"):
@@ -170,7 +172,7 @@ def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout
     streams, parent = {"stdout": sys.stdout, "stderr": sys.stderr}, WORLD.process
 
     def main() -> int:
-        replace(sys, **streams)
+        replace_attributes(sys, **streams)
         outcomes.append(capture(function))
         return 0
 
@@ -257,17 +259,17 @@ def _fail_unsupported_call(*_: object) -> NoReturn:
 def install() -> None:
     read, write, sysconf = os.read, os.write, os.sysconf
     no_input = SimpleNamespace(fileno=lambda: 0, isatty=lambda: False, readline=lambda: "")
-    replace(sys, executable="/simulated/python", stdin=no_input)
+    replace_attributes(sys, executable="/simulated/python", stdin=no_input)
     WORLD.make_process_local(sys, "stdin", lambda: no_input)
-    replace(os, environ={}, isatty=lambda _fd: False)
+    replace_attributes(os, environ={}, isatty=lambda _fd: False)
     WORLD.make_process_local(os, "environ", dict)
     for name in ("argv", "stdout", "stderr"):
         WORLD.make_process_local(sys, name, list)
-    replace(subprocess, Popen=SimulatedPopen)
-    replace(trio, run_process=_run_process)
-    replace(trio.lowlevel, open_process=_open_process)
+    replace_attributes(subprocess, Popen=SimulatedPopen)
+    replace_attributes(trio, run_process=_run_process)
+    replace_attributes(trio.lowlevel, open_process=_open_process)
     vars(os)["pidfd_open"] = _open_pidfd  # some builds of Python lack os.pidfd_open
-    replace(
+    replace_attributes(
         os,
         read=lambda fd, most: read(fd, most) if fd else WORLD.wait(),
         write=lambda fd, data: write(fd, data) if fd > 2 else (sys.stdout, sys.stderr)[fd - 1].buffer.write(data),
@@ -283,12 +285,12 @@ def install() -> None:
         **dict.fromkeys(("cpu_count", "process_cpu_count"), lambda: CORES),
         **dict.fromkeys(("fork", "execv", "execve", "dup2", "chdir", "link"), _fail_unsupported_call),
     )
-    replace(
+    replace_attributes(
         signal,
         signal=_set_signal_handler,
         getsignal=lambda _number: signal.SIG_DFL,
         raise_signal=_fail_unsupported_call,
         alarm=do_nothing,
     )
-    replace(signal, set_wakeup_fd=lambda *_, **__: -1)
-    replace(faulthandler, enable=do_nothing, disable=do_nothing)
+    replace_attributes(signal, set_wakeup_fd=lambda *_, **__: -1)
+    replace_attributes(faulthandler, enable=do_nothing, disable=do_nothing)

@@ -68,7 +68,7 @@ class Thread:
         self.gate.acquire()
         self._errand: tuple[Callable[[], object], Thread] | None = None
 
-    def park(self) -> None:
+    def block_until_scheduled(self) -> None:
         self.gate.acquire()
         while self._errand is not None:
             (errand, caller), self._errand = self._errand, None
@@ -153,7 +153,7 @@ class World:
         thread = Thread(process or self.process)
 
         def run() -> None:
-            thread.park()
+            thread.block_until_scheduled()
             try:
                 function()
             except BaseException as error:  # noqa: BLE001 - reported through sys.excepthook
@@ -208,7 +208,7 @@ class World:
         self.thread, self.process = thread, thread.process
         self.switches += 1
         thread.gate.release()
-        me.park()
+        me.block_until_scheduled()
 
     def _pick_next_thread(self) -> Thread:
         ready, timers = self._ready, self._timers
@@ -253,7 +253,7 @@ def deterministic_id(one: object) -> int:
     ]
 
 
-def replace(owner: object, **attributes: object) -> None:
+def replace_attributes(owner: object, **attributes: object) -> None:
     """Replace attributes of a module or a class. Raises AttributeError if an attribute does not exist, for example
     after a rename."""
     for name, value in attributes.items():

@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from chaos.sim.machine import files
 from chaos.sim.machine.network import NETWORK, Endpoint, open_pair, os_error
-from chaos.sim.machine.scheduler import WORLD, Host, replace
+from chaos.sim.machine.scheduler import WORLD, Host, replace_attributes
 
 _LOCAL_ADDRESSES = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
 _getaddrinfo = socket.getaddrinfo
@@ -262,7 +262,7 @@ def _dispatch_by_descriptor(for_files: Callable[..., Any], for_pipes: Callable[.
 
 
 def install() -> None:
-    replace(
+    replace_attributes(
         socket,
         socket=Socket,
         socketpair=lambda: tuple(Socket(fileno=fd) for fd in open_pair()),
@@ -272,10 +272,10 @@ def install() -> None:
         has_dualstack_ipv6=lambda: False,
         **dict.fromkeys(("gethostname", "getfqdn"), lambda: WORLD.process.host.name),
     )
-    replace(ssl, SSLSocket=SecureSocket)
-    replace(ssl.SSLContext, wrap_bio=_wrap_bio_without_date_check, wrap_socket=partialmethod(SecureSocket))
-    replace(select, poll=Poll)
-    replace(
+    replace_attributes(ssl, SSLSocket=SecureSocket)
+    replace_attributes(ssl.SSLContext, wrap_bio=_wrap_bio_without_date_check, wrap_socket=partialmethod(SecureSocket))
+    replace_attributes(select, poll=Poll)
+    replace_attributes(
         os,
         pipe2=open_pair,
         read=_dispatch_by_descriptor(os.read, Socket.recv),

@@ -18,7 +18,7 @@ from chaos.sim.machine.scheduler import (
     deterministic_id,
     do_nothing,
     monotonic_time,
-    replace,
+    replace_attributes,
     wall_time,
 )
 
@@ -88,8 +88,8 @@ def _defaulting_to_wall_time[T](convert: Callable[[float], T]) -> Callable[..., 
 def install() -> None:
     # Trio asserts that the class is from `_thread`.
     reentrant = type("RLock", (vars(threading)["_PyRLock"],), {"__module__": "_thread"})
-    replace(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
-    replace(
+    replace_attributes(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
+    replace_attributes(
         threading.Thread,
         __hash__=deterministic_id,  # a thread pool joins its threads in set order, which must be deterministic
         start=_start_thread,
@@ -97,9 +97,9 @@ def install() -> None:
         is_alive=lambda thread: hasattr(thread, "ended") and not thread.ended.is_set(),
     )
     WORLD.exit_callbacks.append(_release_module_locks)
-    replace(queue, SimpleQueue=vars(queue)["_PySimpleQueue"], time=monotonic_time)
+    replace_attributes(queue, SimpleQueue=vars(queue)["_PySimpleQueue"], time=monotonic_time)
     strftime, seed = time.strftime, random.Random.seed
-    replace(
+    replace_attributes(
         time,
         time=wall_time,
         time_ns=lambda: int(wall_time() * 1e9),
@@ -111,8 +111,10 @@ def install() -> None:
         **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), lambda: int(monotonic_time() * 1e9)),
         **dict.fromkeys(("process_time", "thread_time"), lambda: 0.0),
     )
-    replace(os, urandom=WORLD.random.randbytes)
-    replace(random, _urandom=WORLD.random.randbytes)
-    replace(random.Random, seed=lambda self, a=None: seed(self, WORLD.random.getrandbits(64) if a is None else a))
+    replace_attributes(os, urandom=WORLD.random.randbytes)
+    replace_attributes(random, _urandom=WORLD.random.randbytes)
+    replace_attributes(
+        random.Random, seed=lambda self, a=None: seed(self, WORLD.random.getrandbits(64) if a is None else a)
+    )
     gc.disable()  # a garbage collection would run one simulated process's finalizers in another
-    replace(gc, enable=do_nothing, collect=do_nothing, freeze=do_nothing)
+    replace_attributes(gc, enable=do_nothing, collect=do_nothing, freeze=do_nothing)

@@ -111,7 +111,7 @@ def _(*_: Any) -> None:
     """a trimmed version never releases its chunk references"""
 
 
-@_snapshot_mutant("trims nothing after a removal", snapshots, "extend_sweep", _FREED)
+@_snapshot_mutant("trims nothing after a removal", snapshots, "extend_trim_range", _FREED)
 def _(_original: Any, unchanged: Any, *_: Any) -> Any:
     """versions that only a removed snapshot needed are never freed"""
     return unchanged

@@ -16,7 +16,7 @@ from chunkd.protocol.host_ceiling import HostBandwidthLimiter
 _budget_mutant = partial(mutant, source="a disk's I/O budget for background work", simulator=simulate)
 
 
-@_budget_mutant("takes no turns", DiskBudget, "take_turn")
+@_budget_mutant("takes no turns", DiskBudget, "reserve_time_slice")
 def _(*_: Any) -> Any:
     """all background transfers use the disk concurrently, instead of one at a time"""
     return nullcontext()
@@ -34,7 +34,7 @@ def _(*_: Any) -> float:
     return 0.0
 
 
-@_budget_mutant("starves repair", DiskBudget, "_end_turn")
+@_budget_mutant("starves repair", DiskBudget, "_end_time_slice")
 def _(original: Any, self: DiskBudget, waited_s: float) -> None:
     """background work waits until no client uses the disk"""
     original(self, waited_s)

@@ -91,7 +91,7 @@ def _(original: Any, self: FollowerProgress, answer: AppendResponse, log: Log, n
     """rejections of pipelined appends overwrite the hint about where the logs may match"""
     counts: bool = original(self, answer, log, now)
     if not answer.accepted:
-        self._become_probing(log.last_index + 1)
+        self._start_probing_for_log_match(log.last_index + 1)
     return counts
 
 
@@ -180,7 +180,10 @@ def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
 
 
 @mutant(
-    "trusts the page cache", segments, "_replace_by_copy", "'Can Applications Recover from fsync Failures?' (ATC 2020)"
+    "trusts the page cache",
+    segments,
+    "_replace_segment_with_synced_copy",
+    "'Can Applications Recover from fsync Failures?' (ATC 2020)",
 )
 def _(_: Any, disk: Disk, segment: segments.Segment, _headroom_bytes: int) -> bool:
     """after a restart, a member treats everything that it reads from the page cache as synced"""
@@ -200,7 +203,7 @@ def _(original: Any, self: journal.Journal, batch: Any) -> None:
         original(self, batch)
 
 
-@mutant("leaves the torn tail", segments, "_replace_by_copy", "the journal's format")
+@mutant("leaves the torn tail", segments, "_replace_segment_with_synced_copy", "the journal's format")
 def _(original: Any, disk: Disk, segment: segments.Segment, headroom_bytes: int) -> bool:
     """new records are appended after the torn end of a journal segment"""
     fd = disk.open(segment.path)

@@ -22,7 +22,7 @@ def _record_keys_at_execution(original: Any, self: Process, number: int) -> None
         for index in range(self.database.applied + 1, self._commit + 1):
             if data := self.journal.entry(index).data:
                 _original_record_proposed(self.logic.unapplied, index, decode_batch(data))
-        self._publish_notice()
+        self._publish_status_for_readers()
     original(self, number)
 
 
@@ -49,7 +49,7 @@ def _(*_: Any) -> tuple[str, ...]:
     return ()
 
 
-@mutant("reads directly without a majority", notices, "find_leader_current_for_key", "direct reads, condition 1")
+@mutant("reads directly without a majority", notices, "find_leader_with_all_writes_to_key", "direct reads, condition 1")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     """a direct reader trusts the leader's published status without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], key, not_before)

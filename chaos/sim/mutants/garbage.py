@@ -74,7 +74,10 @@ async def _(*_: Any) -> None:
 
 
 @_scenario_mutant(
-    scenarios.check_paused_cluster, "sends no horizon in the pause", GarbageCollector, "step_while_paused"
+    scenarios.check_paused_cluster_deletes_nothing,
+    "sends no horizon in the pause",
+    GarbageCollector,
+    "step_while_paused",
 )
 async def _(*_: Any) -> None:
     """the daemons of a paused cluster never drop their records of old acknowledged puts from memory"""
@@ -87,13 +90,17 @@ async def _(original: Any, self: MetaCalls, command: Any) -> Any:
     return await original(self, msgspec.structs.replace(command, horizon=0) if only_raises else command)
 
 
-@_scenario_mutant(scenarios.check_slow_disk, "waits for the slowest disk", DeletionQueues, "needs_more")
+@_scenario_mutant(
+    scenarios.check_slow_disk_delays_no_others, "waits for the slowest disk", DeletionQueues, "needs_more_garbage"
+)
 def _(original: Any, self: DeletionQueues, disks: set[bytes]) -> bool:
     """the steward marks more garbage only when the deletion queues of all disks are running low"""
     return all(original(self, {disk_id}) for disk_id in disks)
 
 
-@_scenario_mutant(scenarios.check_slow_disk, "works in turns", GarbageCollector, "_run_period")
+@_scenario_mutant(
+    scenarios.check_slow_disk_delays_no_others, "works in turns", GarbageCollector, "_run_tasks_for_one_period"
+)
 async def _(original: Any, self: GarbageCollector, round_: GarbageRound, queues: DeletionQueues) -> bool:
     """lowering reference counts and marking garbage wait until all deletions have finished"""
     await original(self, round_, queues)
@@ -101,7 +108,9 @@ async def _(original: Any, self: GarbageCollector, round_: GarbageRound, queues:
     return True
 
 
-@_scenario_mutant(scenarios.check_slow_disk, "forgets skipped replicas", DeletionQueues, "_skip_replica")
+@_scenario_mutant(
+    scenarios.check_slow_disk_delays_no_others, "forgets skipped replicas", DeletionQueues, "_skip_replica"
+)
 def _(*_: Any) -> None:
     """garbage that did not fit into a deletion queue is not marked again"""
 
@@ -112,20 +121,22 @@ async def _(_: Any, _self: Throttle, work_s: float) -> None:
     await trio.sleep(3 * work_s)
 
 
-@_scenario_mutant(scenarios.check_down_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
+@_scenario_mutant(scenarios.check_garbage_on_offline_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
 def _(*_: Any) -> bytes:
     """every round marks the garbage of a disk that is down again"""
     return b""
 
 
-@_scenario_mutant(scenarios.check_down_disk, "ignores a returning disk", GarbageCollector, "_unusable_disks")
+@_scenario_mutant(
+    scenarios.check_garbage_on_offline_disk, "ignores a returning disk", GarbageCollector, "_unusable_disks"
+)
 def _(_: Any, self: GarbageCollector, _queues: DeletionQueues) -> set[bytes]:
     """the garbage of a disk is not marked again when the disk returns"""
     return self._registered
 
 
 @_scenario_mutant(
-    scenarios.check_backup_holds_garbage, "passes a backup's hold", GarbageCollector, "_backup_hold_revisions"
+    scenarios.check_backup_holds_garbage, "passes a backup's hold", GarbageCollector, "_revisions_retained_by_backups"
 )
 async def _(*_: Any) -> list[int]:
     """the collector's cursor skips garbage that a running backup still holds"""
@@ -139,7 +150,12 @@ def _(*_: Any) -> None:
     """a deletion that a daemon has refused is never retried with a later horizon"""
 
 
-@_scenario_mutant(scenarios.check_late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
+@_scenario_mutant(
+    scenarios.check_late_acknowledgement,
+    "never marks all garbage",
+    GarbageCollector,
+    "_maybe_schedule_marking_all_garbage",
+)
 async def _(*_: Any) -> None:
     """the collector's cursor does not return to the start once an hour"""
 

@@ -14,7 +14,7 @@ from metaraft.state import lifecycle, versions
 _lifecycle_mutant = partial(mutant, source="lifecycle: nothing expires early", simulator=simulate)
 
 
-@_lifecycle_mutant("expires by former rules", lifecycle, "_has_same_rules")
+@_lifecycle_mutant("expires by former rules", lifecycle, "_has_same_lifecycle_rules")
 def _(_: Any, bucket: Any, _lifecycle: int) -> bool:
     """an expiration is applied although the bucket's rules have changed since the scan"""
     return bool(bucket.lifecycle)

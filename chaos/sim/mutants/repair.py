@@ -24,17 +24,17 @@ _SLICES = "repair: all stewards share the work, and no progress is lost"
 _REPORTS = "repair: it is finished only after a complete replica scan"
 
 
-@_repair_mutant("counts before it copies", Reconciler, "_search_where_needed", _ORDER)
+@_repair_mutant("counts before it copies", Reconciler, "_search_for_chunks_to_repair", _ORDER)
 async def _(*_: Any) -> None:
     """the steward scans all chunks before it copies the first replica"""
 
 
-@_repair_mutant("ignores a second failure", Scanner, "_restore_urgent", _ORDER)
+@_repair_mutant("ignores a second failure", Scanner, "_restore_most_endangered_chunks", _ORDER)
 async def _(*_: Any) -> None:
     """chunks that lack two replicas or fragments are not repaired before the others"""
 
 
-@_repair_mutant("restores onto the replacement", replicas, "plan_spread", _ORDER)
+@_repair_mutant("restores onto the replacement", replicas, "plan_repair_on_temporary_disks", _ORDER)
 def _(*_: Any) -> None:
     """the replacement disk alone must write all lost replicas before redundancy is restored"""
 
@@ -71,7 +71,7 @@ async def _(_: Any, *arguments: Any) -> None:
     await BandwidthLimiter.wait(*arguments)
 
 
-@_repair_mutant("repairs alone", RepairProgressTracker, "_is_large", _SLICES)
+@_repair_mutant("repairs alone", RepairProgressTracker, "_is_worth_sharing", _SLICES)
 async def _(*_: Any) -> bool:
     """the steward that holds the lease does all the repair work alone"""
     return False
@@ -95,7 +95,7 @@ async def _(original: Any, self: Reconciler, scan: Any, disks: Any) -> None:
     await original(self, replace(scan, number=0), disks)
 
 
-@_repair_mutant("ends with the first slice", RepairProgressTracker, "_read_slices", _REPORTS)
+@_repair_mutant("ends with the first slice", RepairProgressTracker, "_read_shared_scan_progress", _REPORTS)
 async def _(original: Any, self: RepairProgressTracker, number: int) -> Any:
     """a replica scan counts as complete although some of its key ranges have not been fully scanned"""
     return (await original(self, number))[0], True

@@ -45,7 +45,7 @@ def _(original: Any, self: LogRetention, *arguments: Any) -> None:
     self.needed_from = 0
 
 
-@_in_absence("holds no log", LogRetention, "hold_start_indexes")
+@_in_absence("holds no log", LogRetention, "retention_start_by_slot")
 def _(*_: Any) -> dict[int, int]:
     """the log entries after a snapshot are dropped while the snapshot is being sent"""
     return {}

@@ -25,7 +25,7 @@ def _(original: Any, *arguments: Any) -> tuple[()]:
     return ()
 
 
-@_rewrite_mutant("keeps a replaced draft", rewrites, "release_draft", _OWNER)
+@_rewrite_mutant("keeps a replaced draft", rewrites, "discard_unfinished_rewrite", _OWNER)
 def _(*_: Any) -> tuple[()]:
     """the chunks of an unfinished rewrite are never released when another attempt replaces it"""
     return ()

@@ -36,7 +36,7 @@ SEEDS = 200
 _MESSAGE_CHARACTERS_MAX = 160
 
 
-class Finding(msgspec.Struct, frozen=True):
+class MutantSearchResult(msgspec.Struct, frozen=True):
     """The result of the search for one mutant. `invariant` is the violated invariant, or empty if none of the `tried`
     seeds found the mutant."""
 
@@ -47,10 +47,10 @@ class Finding(msgspec.Struct, frozen=True):
     how: str = ""
 
 
-_decode = msgspec.json.Decoder(Finding).decode
+_decode = msgspec.json.Decoder(MutantSearchResult).decode
 
 
-def search_for_mutant(mutant: Mutant, seeds: Iterable[int]) -> Finding:
+def search_for_mutant(mutant: Mutant, seeds: Iterable[int]) -> MutantSearchResult:
     """Plant the mutant, run seeds until one violates an invariant, and return the result."""
     tried, seed = 0, -1
     with mutant.planted():
@@ -59,8 +59,8 @@ def search_for_mutant(mutant: Mutant, seeds: Iterable[int]) -> Finding:
             broken = mutant.simulate(seed).broken
             if broken:
                 invariant, _, how = broken.partition(": ")
-                return Finding(mutant.name, tried, seed, invariant, how[:_MESSAGE_CHARACTERS_MAX])
-    return Finding(mutant.name, tried, seed)
+                return MutantSearchResult(mutant.name, tried, seed, invariant, how[:_MESSAGE_CHARACTERS_MAX])
+    return MutantSearchResult(mutant.name, tried, seed)
 
 
 def mutants_by_name(names: Sequence[str]) -> list[Mutant]:
@@ -69,7 +69,7 @@ def mutants_by_name(names: Sequence[str]) -> list[Mutant]:
     return [known[name] for name in names] if names else list(MUTANTS)
 
 
-def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
+def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[MutantSearchResult]:
     """Search for the named mutants in `jobs` parallel processes, and return the results in order."""
     names = [mutant.name for mutant in mutants_by_name(names)]
     command = [sys.executable, "-P", "-m", "chaos", "mutants", "--json", "--seeds", str(seeds)]
@@ -78,7 +78,7 @@ def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[Find
         subprocess.Popen([*command, *names[job::jobs]], stdout=subprocess.PIPE)  # noqa: S603
         for job in range(min(jobs, len(names)))
     ]
-    findings: dict[str, Finding] = {}
+    findings: dict[str, MutantSearchResult] = {}
     for process in running:
         output, _ = process.communicate()
         findings.update((finding.mutant, finding) for finding in map(_decode, output.splitlines()))
@@ -88,7 +88,7 @@ def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[Find
     return [findings[name] for name in names]
 
 
-def format_table(findings: Iterable[Finding]) -> str:
+def format_table(findings: Iterable[MutantSearchResult]) -> str:
     """Format the results as a Markdown table."""
     known = {mutant.name: mutant for mutant in MUTANTS}
     lines = ["| Mutant | What it breaks | Known from | Seeds needed | Seed | Found by |", "|---|---|---|---|---|---|"]

@@ -31,7 +31,7 @@ def _(original: Any, held: Any) -> Any:
     return original(held[1:] or held)
 
 
-@_slice_mutant("ends a share early", slices, "is_unexpired", _ALONE)
+@_slice_mutant("ends a share early", slices, "is_lease_unexpired", _ALONE)
 def _(original: Any, counters: Any, renewed_ms: int) -> Any:
     """a working steward loses its part of the key space when it is late for a single renewal"""
     return original(counters, renewed_ms - 6000)
@@ -61,7 +61,7 @@ def _(*_: Any) -> bool:
     return False
 
 
-@_slice_mutant("renews a share by its name", slices, "_is_senders_share", _EPOCH)
+@_slice_mutant("renews a share by its name", slices, "_is_share_owned_by_sender", _EPOCH)
 def _(_original: Any, one: Any, command: Any) -> Any:
     """a late renewal, or a new process with the same name, can change a steward's part of the key space"""
     return one.holder == command.holder
@@ -73,13 +73,13 @@ def _(_original: Any, _counters: Any, epoch: int) -> bool:
     return epoch > LEASE_EPOCH_MAX
 
 
-@_slice_mutant("keeps the share of a dead steward", slices, "is_unexpired", _FAIR)
+@_slice_mutant("keeps the share of a dead steward", slices, "is_lease_unexpired", _FAIR)
 def _(*_: Any) -> bool:
     """the part of the key space that a dead steward held is never freed"""
     return True
 
 
-@_slice_mutant("gives no slices up", slices, "_fair_slices", _FAIR)
+@_slice_mutant("gives no slices up", slices, "_compute_fair_slice_assignment", _FAIR)
 def _(original: Any, held: Any, own: Any) -> Any:
     """a steward keeps its entire part of the key space when another steward appears"""
     return original(held, own) | own.share.slices
@@ -114,7 +114,7 @@ def _(_original: Any, *arguments: Any) -> Any:
 @_slice_mutant(
     "clears the errors of others",
     replication,
-    "replace_obstacle",
+    "replace_blocking_reason",
     "slices: each steward's share records its own replication error",
 )
 def _(original: Any, counters: Any, obstacles: Any, epoch: int, text: str) -> Any:

@@ -41,7 +41,7 @@ def _(_original: Any, _member: RaftEngine, _seconds: float) -> None:
     """the timers of a member keep running while it waits for its own disk"""
 
 
-@_mutant("waits for a hanging disk", RaftCore, "record_slow_sync")
+@_mutant("waits for a hanging disk", RaftCore, "build_slow_sync_keepalives")
 def _(original: Any, core: RaftCore, _waited_s: float) -> Any:
     """a leader whose disk hangs keeps its followers waiting forever"""
     return original(core, 0.0)

@@ -18,7 +18,7 @@ from api.steward.orphans import OrphanSweep
 from chaos.sim.machine.scheduler import EPOCH_S, do_nothing
 from chaos.sim.mutants.mutant import FaultyFunction, mutant
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_whole import Request, simulate
+from chaos.sim.simulate_whole import SeedRequest, simulate
 from chunkd.store import compaction
 from chunkd.store.compaction import Compaction
 from chunkd.store.locks import GroupFsync
@@ -43,7 +43,7 @@ def _whole_product_mutant(
     name: str, owner: Any, attribute: str, source: str, choices: str
 ) -> Callable[[FaultyFunction], FaultyFunction]:
     def simulator(seed: int) -> Outcome:
-        ((_, result),) = simulate([Request(seed, choices=tuple(choices.split()), mutant=name)])
+        ((_, result),) = simulate([SeedRequest(seed, choices=tuple(choices.split()), mutant=name)])
         return Outcome(seed, 0, result.virtual_s, 0, result.counts, result.broken)
 
     return mutant(name, owner, attribute, source, simulator=simulator)
@@ -114,7 +114,9 @@ def _(*arguments: Any) -> Any:
     return _call_without_disk_operation("fdatasync", *arguments)
 
 
-@_whole_product_mutant("syncs one file of a group", Store, "_finish_files", "chunk store", "one-folder power-cut large")
+@_whole_product_mutant(
+    "syncs one file of a group", Store, "_finish_file_puts", "chunk store", "one-folder power-cut large"
+)
 def _(original: Any, self: Store, writers: Any, seen: int) -> Any:
     """only the first file in a group of chunk files is synced"""
     for writer in writers[1:]:
@@ -242,7 +244,7 @@ async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, 
 @_whole_product_mutant(
     "takes a fork's folder for its own",
     forks,
-    "includes_settled_generation",
+    "includes_majority_generation",
     "forks",
     "four-drives forked-copy rotated-key encrypted",
 )

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from chaos.sim.oracle.journal_model import JournalModel, WatchedJournal
+from chaos.sim.oracle.journal_model import JournalModel, ModelCheckedJournal
 from chaos.sim.oracle.model import results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
 from chaos.sim.oracle.model_queries import expected_answer, matches_model
@@ -92,7 +92,7 @@ class InvariantChecker:
         if known != (entry.data, prev_term):
             raise Violation("log matching", f"log entry {entry.index} of term {entry.term} differs between members")
 
-    def on_journal_opened(self, slot: int, journal: WatchedJournal) -> None:
+    def on_journal_opened(self, slot: int, journal: ModelCheckedJournal) -> None:
         """Check that a journal that a member has just opened contains everything that was synced, and nothing that was
         never written."""
         difference = self.journal_models[slot].reconcile_after_restart(journal)
@@ -114,7 +114,7 @@ class InvariantChecker:
         if known != voted:
             raise Violation("election safety", f"S{slot} voted for both S{known} and S{voted} in term {message.term}")
 
-    def on_step(self, slot: int, pid: int, status: CoreStatus, journal: WatchedJournal) -> None:
+    def on_step(self, slot: int, pid: int, status: CoreStatus, journal: ModelCheckedJournal) -> None:
         """Check a member's leadership and its new commits after a step of its Ready loop."""
         before, self._active_memberships[slot] = self._active_memberships[slot], status.membership
         is_unsynced = self.journal_models[slot].term != status.term and _is_majority({slot}, status.membership)
@@ -125,7 +125,7 @@ class InvariantChecker:
             # Uses the old membership, because a step commits before it changes members.
             self._on_commit(journal.entry(index), status.term, before)
 
-    def _check_match_indexes(self, slot: int, status: CoreStatus, journal: WatchedJournal) -> None:
+    def _check_match_indexes(self, slot: int, status: CoreStatus, journal: ModelCheckedJournal) -> None:
         """Check that each entry that a leader counts as replicated is on the follower's disk, unless the follower has a
         newer term."""
         for other, index in status.match.items():
@@ -136,7 +136,9 @@ class InvariantChecker:
                     f"leader S{slot} counts entry {index} as replicated to S{other}, which does not have it on disk",
                 )
 
-    def _check_leader(self, slot: int, pid: int, term: int, journal: WatchedJournal, membership: Membership) -> None:
+    def _check_leader(
+        self, slot: int, pid: int, term: int, journal: ModelCheckedJournal, membership: Membership
+    ) -> None:
         known = self._leaders.get(term)
         if known is None:
             self._leaders[term] = (slot, pid)

@@ -66,7 +66,7 @@ class JournalModel:
         else:
             self.term, self.voted_for = number, other
 
-    def cut(self, first: int) -> None:
+    def record_compaction(self, first: int) -> None:
         """Record that the entries before index `first` were dropped from the log."""
         del self.terms[: max(0, first - self.first)]
         self.first = max(self.first, first)
@@ -85,7 +85,7 @@ class JournalModel:
                 self._apply_change(change)
             terms = self.terms[max(0, journal.first_index - self.first) :] if self.first <= journal.first_index else []
             if (terms, self.term, self.voted_for) == (kept, journal.term, journal.voted_for):
-                self.cut(journal.first_index)
+                self.record_compaction(journal.first_index)
                 self.pending = []
                 return None
         return (
@@ -94,7 +94,7 @@ class JournalModel:
         )
 
 
-class WatchedJournal(Journal):
+class ModelCheckedJournal(Journal):
     """The real journal, extended to report every change to its durability model in `twin`."""
 
     twin: JournalModel
@@ -138,5 +138,5 @@ class WatchedJournal(Journal):
 
     def compact(self, below_index: int, segments_max: int | None = None) -> bool:
         more = super().compact(below_index, segments_max)
-        self.twin.cut(self.first_index)
+        self.twin.record_compaction(self.first_index)
         return more

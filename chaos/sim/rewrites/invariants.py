@@ -52,7 +52,7 @@ _UNTOUCHED_ROW_KINDS = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FE
 _UNFINISHED_ROW_KINDS = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD)
 
 
-class CheckedState(SimulatedMetadata):
+class RewriteCheckingMetadata(SimulatedMetadata):
     """The simulated metadata, extended to check the invariants after each rewrite command."""
 
     def __init__(self, world: World, ciphertexts: Ciphertexts, disks: Sequence[Disk]) -> None:

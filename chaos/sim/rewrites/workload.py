@@ -107,7 +107,7 @@ class Workload:
 
     async def run_client(self) -> None:
         """Run one random operation after another, until the simulation has no operations left."""
-        while self._world.take_operation():
+        while self._world.try_start_operation():
             await self._world.clock.sleep(3 * self._random.random())
             with suppress(TrilithError):
                 await self._random.choice(self.client_operations())(

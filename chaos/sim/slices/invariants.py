@@ -16,7 +16,7 @@ import trio
 
 from chaos.sim.chunks.metadata import SimulatedMetadata
 from chaos.sim.chunks.world import World
-from metaraft.check.features import find_overlapping_shares
+from metaraft.check.features import find_overlapping_steward_assignments
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.replication import RecordLinkError
 from metaraft.protocol.commands.steward import AcquireLease, RenewShare
@@ -29,7 +29,7 @@ from metaraft.rows.lookups import feature_level
 from metaraft.rows.slices import LEASE_EPOCH_MAX
 
 
-class CheckedState(SimulatedMetadata):
+class SliceCheckingMetadata(SimulatedMetadata):
     """The simulated metadata, extended to check the invariants of how stewards divide the key space into slices. It
     starts at feature level 3.
 
@@ -51,10 +51,10 @@ class CheckedState(SimulatedMetadata):
         match command, result:
             case AcquireLease(holder), LeaseGranted(epoch):
                 self.lease_holder = holder
-                self._record_granted_share(Share(epoch))
+                self._record_slice_assignment(Share(epoch))
             case RenewShare(holder), ShareGranted(lease_epoch, share):
                 self.lease_holder = holder if lease_epoch else self.lease_holder
-                self._record_granted_share(share)
+                self._record_slice_assignment(share)
             case RecordLinkError(epoch=epoch), _ if not isinstance(result, Failed):
                 self._check_fencing(epoch)
         return result
@@ -62,7 +62,7 @@ class CheckedState(SimulatedMetadata):
     def answer(self, query: AnyQuery) -> QueryResult:
         found = super().answer(query)
         if isinstance(query, ListBacklog) and isinstance(found, BacklogFound) and found.waiting:
-            self._check_has_share(query.epoch or 0)
+            self._check_steward_has_slices(query.epoch or 0)
         return found
 
     def record_request(self, key: str, epoch: int, ends_at: float) -> None:
@@ -80,19 +80,19 @@ class CheckedState(SimulatedMetadata):
                 )
         self._in_flight[key][epoch] = ends_at
 
-    def _record_granted_share(self, share: Share) -> None:
+    def _record_slice_assignment(self, share: Share) -> None:
         self._world.counts["shares"] += share.epoch not in self._granted
         self._granted[share.epoch] = share, self._world.now_ms
         for number in share.slice_numbers:
             self._epochs[number] = max(self._epochs[number], share.epoch)
-        for wrong in find_overlapping_shares(self.rows):
+        for wrong in find_overlapping_steward_assignments(self.rows):
             self._world.fail("order", wrong)
 
-    def _check_has_share(self, epoch: int) -> None:
+    def _check_steward_has_slices(self, epoch: int) -> None:
         if epoch <= LEASE_EPOCH_MAX and feature_level(self.rows) >= SLICES_LEVEL:
             self._world.fail("level", "a steward without a share of the slices is still doing work")
 
     def _check_fencing(self, epoch: int) -> None:
-        self._check_has_share(epoch)
+        self._check_steward_has_slices(epoch)
         if any(self._epochs[number] != epoch for number in self._granted[epoch][0].slice_numbers):
             self._world.fail("fencing", f"a command with the outdated epoch {epoch} was accepted")

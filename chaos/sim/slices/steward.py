@@ -10,7 +10,7 @@ from api.runtime.workers.worker import Worker, run_workers
 from api.steward.lease import StewardLease
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process, World
-from chaos.sim.slices.invariants import CheckedState
+from chaos.sim.slices.invariants import SliceCheckingMetadata
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.replication import RecordLinkError
@@ -29,7 +29,7 @@ KEYS_PER_S = 4.0
 REQUEST_S_MAX = 5.0
 
 
-async def run_steward(world: World, state: CheckedState, link: int, process: Process) -> None:
+async def run_steward(world: World, state: SliceCheckingMetadata, link: int, process: Process) -> None:
     """Run a steward that replicates the backlog's keys in the slices that are assigned to it, until cancelled."""
     client = _LevelCheckingClient(world, process, state)
 
@@ -48,7 +48,7 @@ async def run_steward(world: World, state: CheckedState, link: int, process: Pro
                     state.record_request(waiting.key, share.epoch, ends_at)
                 await trio.sleep_until(ends_at)
             await meta.commit(RecordLinkError(link, "no route" if process.name == FAILING_STEWARD else "", share.epoch))
-            world.take_operation()
+            world.try_start_operation()
             return 0.0
 
         return [Worker("replication", step, 1.0, finish=sending.acquire)]

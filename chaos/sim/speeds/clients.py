@@ -42,7 +42,7 @@ ROW_S, FILE_S = 4e-6, 0.00005
 
 
 @dataclass
-class SimulatedSite:
+class SharedHardware:
     """The simulated hardware and data that all stewards share.
 
     `sizes` has the size of each replica and fragment by id. `on_added` is called with the id of each one that a repair
@@ -60,7 +60,7 @@ class TimedMetadataClient(MetadataClient):
     """The metadata client of one host's steward. Each call uses simulated CPU time on the steward and the members."""
 
     def __init__(
-        self, world: World, process: Process, state: SimulatedMetadata, site: SimulatedSite, host: Host
+        self, world: World, process: Process, state: SimulatedMetadata, site: SharedHardware, host: Host
     ) -> None:
         super().__init__(world, process, state)
         self._site = site
@@ -92,7 +92,7 @@ class TimedChunkClient(SimulatedClient):
     """The connection from one host's steward to one chunk daemon. Each call uses simulated disk, network and CPU
     time."""
 
-    def __init__(self, world: World, process: Process, daemon: Daemon, site: SimulatedSite, host: Host) -> None:
+    def __init__(self, world: World, process: Process, daemon: Daemon, site: SharedHardware, host: Host) -> None:
         super().__init__(world, process, daemon, daemon.node)
         self._sizes = site.sizes
         self._drive = site.drives[self.name]

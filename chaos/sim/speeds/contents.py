@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from api.core.data.coding.fragments import StripeLayout
 from chaos.sim.chunks.daemon import Daemon
-from chaos.sim.chunks.metadata import WatchedRows
+from chaos.sim.chunks.metadata import ChangeTrackingRows
 from cluster.limits import KIB, MIB
 from metaraft.protocol.model import DEFAULT_SPACE, Chunk, ErasureCoded, Replicated, Scheme, Stripe
 from metaraft.rows.encoding import encode_row
@@ -66,7 +66,7 @@ def pick_spread_disks[T](random: Random, hosts: Sequence[Sequence[T]], count: in
     return random.sample(chosen, count)
 
 
-class PaddedRows(WatchedRows):
+class PaddedRows(ChangeTrackingRows):
     """In-memory rows whose scans also yield generated chunk rows, which use no memory. `scanned` counts the rows of all
     scans."""
 

@@ -146,7 +146,7 @@ class Drive:
     async def run_background_calls(self, calls_s: Sequence[float], until: float = math.inf) -> None:
         """Wait for the budget to allow background work, and then run disk operations that take the times in
         `calls_s`."""
-        async with self.budget.take_turn(until):
+        async with self.budget.reserve_time_slice(until):
             for seconds in calls_s:
                 await self.disk.use(seconds)
                 self.background_s += seconds

@@ -26,7 +26,7 @@ MODES = ((False, False), (False, True), (True, False), (True, True))
 """The simulated modes, each as a pair: whether crashes are power cuts, and whether the log is compacted."""
 
 
-class UnguardedTally(msgspec.Struct, frozen=True):
+class PlainLibraryResults(msgspec.Struct, frozen=True):
     """The results of all seeds with the unmodified PySyncObj library, for one combination of crash kind and log
     compaction. `unsafe` counts the seeds that violated an invariant other than linearizable reads and convergence."""
 
@@ -41,7 +41,7 @@ class UnguardedTally(msgspec.Struct, frozen=True):
     cpu_s: float
 
 
-def run_seeds(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
+def run_seeds(seeds: range, *, power: bool, compacts: bool) -> PlainLibraryResults:
     """Run the seeds against the unmodified PySyncObj library, and return their combined results. `power` makes crashes
     power cuts, and `compacts` enables log compaction."""
     first: Counter[str] = Counter()
@@ -55,12 +55,12 @@ def run_seeds(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
         first.update(list(outcome.broken)[:1])
         unsafe += bool(outcome.broken.keys() - {"linearizable reads", "convergence"})
     cpu_s = time.process_time() - began
-    return UnguardedTally(
+    return PlainLibraryResults(
         power, compacts, len(seeds), first.total(), unsafe, dict(first), dict(broken), dict(counts), cpu_s
     )
 
 
-def format_table(tallies: Iterable[UnguardedTally]) -> str:
+def format_table(tallies: Iterable[PlainLibraryResults]) -> str:
     """Format the results of all modes as a Markdown table: how many seeds violated each invariant, and in how many it
     was the first violation."""
     found = list(tallies)

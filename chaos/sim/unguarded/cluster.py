@@ -30,9 +30,9 @@ from chaos.sim.cluster.host import HostedProcess, Machine
 from chaos.sim.cluster.network import Network
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import START_S, World
-from chaos.sim.faults.schedule import Faults
-from chaos.sim.unguarded.invariants import UnguardedChecker
-from chaos.sim.unguarded.library import DumpSerializer, Transport, UnguardedDisk, UnguardedJournal, clock, library
+from chaos.sim.faults.schedule import RaftFaultInjector
+from chaos.sim.unguarded.invariants import PlainLibraryChecker
+from chaos.sim.unguarded.library import DumpSerializer, PlainLibraryDisk, PlainLibraryJournal, Transport, clock, library
 from cluster.limits import Timings
 
 TICK_S = 0.05
@@ -62,7 +62,7 @@ SURVIVED_EXCEPTIONS = (
 class _Transport(Transport):  # type: ignore[misc]
     """An implementation of PySyncObj's public transport interface on the simulated network."""
 
-    def __init__(self, process: "UnguardedProcess") -> None:
+    def __init__(self, process: "PlainLibraryProcess") -> None:
         super().__init__(None, None, [])
         self._process = process
 
@@ -73,7 +73,7 @@ class _Transport(Transport):  # type: ignore[misc]
 class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
     """A replicated list of numbers, written the way a user of PySyncObj would write it."""
 
-    def __init__(self, process: "UnguardedProcess", conf: SyncObjConf) -> None:
+    def __init__(self, process: "PlainLibraryProcess", conf: SyncObjConf) -> None:
         self.connections = _Transport(process)
         others = [Node(other) for other in process.cluster.slots if other != process.member.slot]
         self.process = process
@@ -87,20 +87,20 @@ class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
         self.values = (*self.values, value)
 
 
-class UnguardedProcess(HostedProcess):
+class PlainLibraryProcess(HostedProcess):
     """A simulated member process that runs the unmodified PySyncObj library."""
 
-    member: "UnguardedMember"
-    cluster: "UnguardedCluster"
+    member: "PlainLibraryMember"
+    cluster: "PlainLibraryCluster"
 
-    def __init__(self, member: "UnguardedMember", pid: int) -> None:
+    def __init__(self, member: "PlainLibraryMember", pid: int) -> None:
         super().__init__(member, pid, member.cluster.network)
         world, cluster = member.world, member.cluster
         self.cluster = cluster
         self._inbox: list[tuple[int, Any]] = []
         self._stepping = False
         self._commit = 1
-        self.journal = UnguardedJournal(member.disk, cluster.checker, world)
+        self.journal = PlainLibraryJournal(member.disk, cluster.checker, world)
         clock.now = world.now
         library.random = world.random
         library.Serializer = lambda *_: DumpSerializer(member.disk, lambda: world.now)
@@ -153,7 +153,9 @@ class UnguardedProcess(HostedProcess):
         frame = copy.deepcopy(message)  # copied because the library's real transport pickles the message
         self.world.trace(self.member.name, "to S{}: {}", slot, message)
         to, size = self.cluster.members[slot], len(repr(frame))
-        return self.network.send(channel.outgoing, size, to.deliver, UnguardedProcess.receive, self.member.slot, frame)
+        return self.network.send(
+            channel.outgoing, size, to.deliver, PlainLibraryProcess.receive, self.member.slot, frame
+        )
 
     def receive(self, sender: int, frame: Any) -> None:
         """Queue a received message, and schedule a run of the library's loop."""
@@ -198,19 +200,19 @@ class UnguardedProcess(HostedProcess):
             self._commit = commit
 
 
-class UnguardedMember(Machine[UnguardedProcess]):
+class PlainLibraryMember(Machine[PlainLibraryProcess]):
     """The simulated machine of one member that runs the unmodified PySyncObj library."""
 
-    def __init__(self, cluster: "UnguardedCluster", slot: int) -> None:
+    def __init__(self, cluster: "PlainLibraryCluster", slot: int) -> None:
         super().__init__(cluster.world, slot)
         self.cluster = cluster
-        self.disk = UnguardedDisk()
+        self.disk = PlainLibraryDisk()
 
     def start(self) -> None:
         """Start a process from the contents of the disk, unless one is already running."""
         if self.process is None:
             self.last_pid += 1
-            self.process = UnguardedProcess(self, self.last_pid)
+            self.process = PlainLibraryProcess(self, self.last_pid)
             self.process.begin()
 
     def kill(self, *, power_cut: bool) -> None:
@@ -224,10 +226,10 @@ class UnguardedMember(Machine[UnguardedProcess]):
             self.disk.revert_after_power_cut(self.world.now, self.world.random)
 
 
-class _UnguardedFaults(Faults):
+class _PlainLibraryFaults(RaftFaultInjector):
     """Injects only the faults in `KINDS`, plus crashes that are either all power cuts or all `kill -9`."""
 
-    def __init__(self, cluster: "UnguardedCluster") -> None:
+    def __init__(self, cluster: "PlainLibraryCluster") -> None:
         super().__init__(cluster)  # type: ignore[arg-type]
         draw = self.world.random
         crash = "power cut" if cluster.power else "kill"
@@ -238,7 +240,7 @@ class _UnguardedFaults(Faults):
         return super()._kill_member(member, power_cut=self._power)
 
 
-class UnguardedCluster:
+class PlainLibraryCluster:
     """A simulated cluster of unmodified PySyncObj members, with its clients. Crashes are power cuts if `power` is set,
     and `kill -9` otherwise."""
 
@@ -246,10 +248,10 @@ class UnguardedCluster:
         self.world, self.power, self.compacts = world, power, compacts
         self.colliding = self.scripted = False
         self.slots = tuple(range(1, world.random.choice(SIZES) + 1))
-        self.checker = UnguardedChecker(world)
+        self.checker = PlainLibraryChecker(world)
         self.counts: Counter[str] = Counter()
         self.network = Network(world, self.count)
-        self.members = {slot: UnguardedMember(self, slot) for slot in self.slots}
+        self.members = {slot: PlainLibraryMember(self, slot) for slot in self.slots}
         self.clients: list[Any] = []
         self._value = 0
         self.stopping = False
@@ -281,7 +283,7 @@ class UnguardedCluster:
         if not self.stopping:
             self.world.schedule(self.world.random_delay(self._pause_s), self._run_client_operation)
 
-    def _put(self, process: UnguardedProcess) -> None:
+    def _put(self, process: PlainLibraryProcess) -> None:
         self._value += 1
         value = self._value
 
@@ -323,7 +325,7 @@ class UnguardedCluster:
         return len(states) == 1 and None not in next(iter(states))
 
 
-class UnguardedOutcome(msgspec.Struct, frozen=True):
+class PlainLibraryOutcome(msgspec.Struct, frozen=True):
     """The result of one seed with the unmodified library. `broken` has the violated invariants, in the order in which
     they were found."""
 
@@ -333,15 +335,15 @@ class UnguardedOutcome(msgspec.Struct, frozen=True):
     broken: dict[str, str]
 
 
-def simulate(seed: int, *, power: bool, compacts: bool, transcript: Transcript | None = None) -> UnguardedOutcome:
+def simulate(seed: int, *, power: bool, compacts: bool, transcript: Transcript | None = None) -> PlainLibraryOutcome:
     """Run one seed against the unmodified PySyncObj library, and return its outcome."""
     logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)  # the library logs every exception that it survives
     world = World(seed, transcript or Transcript())
-    cluster = UnguardedCluster(world, power=power, compacts=compacts)
-    faults = _UnguardedFaults(cluster)
+    cluster = PlainLibraryCluster(world, power=power, compacts=compacts)
+    faults = _PlainLibraryFaults(cluster)
     world.run(WARM_UP_S)
     faults.start_injecting()
     world.run(FAULTS_S)
     faults.stop_injecting()
     cluster.heal_and_check()
-    return UnguardedOutcome(seed, world.now - START_S, dict(sorted(cluster.counts.items())), cluster.checker.broken)
+    return PlainLibraryOutcome(seed, world.now - START_S, dict(sorted(cluster.counts.items())), cluster.checker.broken)

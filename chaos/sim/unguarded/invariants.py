@@ -18,7 +18,7 @@ type Entry = tuple[bytes, int, int]
 """A PySyncObj log entry: command, index and term."""
 
 
-class UnguardedChecker:
+class PlainLibraryChecker:
     """Checks the Raft invariants across all PySyncObj members. `broken` has the violated invariants, in the order in
     which they were found."""
 

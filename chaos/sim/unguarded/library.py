@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.sim.cluster.world import World
-from chaos.sim.unguarded.invariants import Entry, UnguardedChecker
+from chaos.sim.unguarded.invariants import Entry, PlainLibraryChecker
 from metaraft.raft.pysyncobj_adapter import load_patched_syncobj
 
 WRITEBACK_S, COMMIT_S = 30.0, 5.0
@@ -82,7 +82,7 @@ class UnsyncedFile[T]:
         self._versions = [(0.0, self.content)]
 
 
-class UnguardedDisk:
+class PlainLibraryDisk:
     """The files of a PySyncObj member, which outlive its processes."""
 
     def __init__(self) -> None:
@@ -96,10 +96,10 @@ class UnguardedDisk:
             file.revert_after_power_cut(now, source)
 
 
-class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
+class PlainLibraryJournal(MemoryJournal):  # type: ignore[misc]
     """PySyncObj's in-memory journal, extended to write the two simulated files as its `FileJournal` would."""
 
-    def __init__(self, disk: UnguardedDisk, checker: UnguardedChecker, world: World) -> None:
+    def __init__(self, disk: PlainLibraryDisk, checker: PlainLibraryChecker, world: World) -> None:
         super().__init__()
         self._disk, self._check, self._world = disk, checker, world
         for entry in disk.log.content:
@@ -156,7 +156,7 @@ class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
 class DumpSerializer(Serializer):  # type: ignore[misc]
     """PySyncObj's serializer, with its dump file on the simulated disk."""
 
-    def __init__(self, disk: UnguardedDisk, now: Callable[[], float]) -> None:
+    def __init__(self, disk: PlainLibraryDisk, now: Callable[[], float]) -> None:
         super().__init__(None, 1 << 16, False, None, None, None)
         self._disk, self._now = disk, now
         self._Serializer__inMemorySerializedData = disk.dump.content

@@ -1,4 +1,4 @@
-"""`python -P -m chaos.sim.whole` reads a `Request` from each line of its input, and prints each `Result`.
+"""`python -P -m chaos.sim.whole` reads a `SeedRequest` from each line of its input, and prints each `SeedResult`.
 
 It is a separate program because the simulated machine must replace parts of the standard library before trio and the
 product are imported. It imports everything once, and runs each seed in a forked process.
@@ -46,12 +46,12 @@ def main() -> None:
     product.import_libraries()
     programs.install()
     product.install()
-    from chaos.sim.simulate_whole import Request, Result
+    from chaos.sim.simulate_whole import SeedRequest, SeedResult
     from chaos.sim.whole.run import run_and_exit
 
     _remove_abandoned_folders()
     for line in requests:
-        request = msgspec.json.decode(line, type=Request)
+        request = msgspec.json.decode(line, type=SeedRequest)
         with _seed_directory(request.seed) as folder:
             ended, running = posix.pipe()
             if (child := posix.fork()) == 0:
@@ -62,7 +62,7 @@ def main() -> None:
         if code:  # a kill is a failure too, because the kernel kills a process that leaks memory
             killed = f"was killed by another program, or for exceeding {CPU_S_MAX} s of CPU time"
             how = killed if code == -signal.SIGKILL else f"exited with code {code}"
-            Result(request.seed, broken=f"crash: the simulator {how}").print()
+            SeedResult(request.seed, broken=f"crash: the simulator {how}").print()
     posix._exit(0)  # skips the teardown of all modules, which would take half a second
 
 

@@ -12,7 +12,7 @@ import msgspec
 import trio
 from msgspec.structs import replace as changed
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.host.first_start import ROOT_VARIABLES
 from chaos.combined.site import TIMINGS
 from chaos.harness.http_client import Connection, ConnectionFailed
@@ -22,7 +22,7 @@ from chaos.sim.machine.drives import Drive
 from chaos.sim.machine.files import mount
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import SimulatedPopen, call_in_process
-from chaos.sim.machine.scheduler import WORLD, Host, Process, replace
+from chaos.sim.machine.scheduler import WORLD, Host, Process, replace_attributes
 from chaos.sim.simulate_whole import FOUR_DRIVES, ONE_FOLDER, THREE_HOSTS
 from chaos.sim.whole.transcript import Transcript, process_label
 from chunkd import upkeep
@@ -36,7 +36,7 @@ from cluster.limits import KIB, MIB, Timings
 from cluster.local import create
 from cluster.log import log_only_errors
 from cluster.tasks import open_unwrapping_nursery
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from metaraft.protocol.client import MetaClient
 
 RESTART_S = 1.0
@@ -135,10 +135,10 @@ class Cluster:
 
     def start(self, *, drives: int | None = None) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives."""
-        replace(create, dump=self._dump_with_seed_settings)
+        replace_attributes(create, dump=self._dump_with_seed_settings)
         if WORLD.random.random() < 0.5:  # by default, only large disks save their pack table, and rarely
-            replace(packs, SAVE_CHANGES_MIN=5)
-            replace(upkeep, MAINTENANCE_INTERVAL_S=3.0, STARTUP_GRACE_S=0.0)
+            replace_attributes(packs, SAVE_CHANGES_MIN=5)
+            replace_attributes(upkeep, MAINTENANCE_INTERVAL_S=3.0, STARTUP_GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
         hosts = ",".join(server.host.address for server in self.servers)
         for server in self.servers:
@@ -182,10 +182,12 @@ class Cluster:
 
     # ---- the `WorkloadCluster` interface
 
-    def access(self, *, operator: bool = False, api: int = 0) -> Access:
-        return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_ROOT_KEY)
+    def access(self, *, operator: bool = False, api: int = 0) -> ConnectionSettings:
+        return ConnectionSettings(
+            f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_ROOT_KEY
+        )
 
-    def accesses(self) -> list[Access]:
+    def accesses(self) -> list[ConnectionSettings]:
         return [self.access(api=number) for number in range(len(self.servers))]
 
     def disks(self) -> list[Path]:
@@ -213,7 +215,7 @@ class _OnServerMetadataClient:
     async def _call(self, method: str, argument: object, *, deadline: float) -> Any:
         async def call(seconds: float) -> Any:
             log_only_errors()
-            config = load(active_folder(self._server.folder) / FILE_NAME)
+            config = load(work_folder_if_running(self._server.folder) / FILE_NAME)
             async with open_unwrapping_nursery() as nursery:
                 await nursery.start((meta := MetaClient(config, operator_identity(config))).run)
                 result = await getattr(meta, method)(argument, deadline=trio.current_time() + seconds)

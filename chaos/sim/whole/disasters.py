@@ -70,7 +70,7 @@ def repair(cluster: Cluster) -> None:
     """Flip a bit in the database or the journal of the only member, and restart the server so that it repairs
     itself."""
     command = cluster.servers[0].command
-    _damage_spare_object(cluster, WORLD.random.choice(("meta-1/store/*", "meta-1/journal/*")))
+    _store_and_corrupt_inline_object(cluster, WORLD.random.choice(("meta-1/store/*", "meta-1/journal/*")))
     cluster.servers[0].start_command(*command)
     WORLD.sleep(START_S)
 
@@ -78,11 +78,11 @@ def repair(cluster: Cluster) -> None:
 def salvage(cluster: Cluster) -> None:
     """Damage one object in all copies of the metadata, by one bit or beyond repair, and run `trilith recover`. No other
     bucket may be affected."""
-    _damage_spare_object(cluster, "**/*", WORLD.random.choice((b"T", bytes(12), bytes(12))))
+    _store_and_corrupt_inline_object(cluster, "**/*", WORLD.random.choice((b"T", bytes(12), bytes(12))))
     _run_trilith(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
 
 
-def _damage_spare_object(cluster: Cluster, pattern: str, damage: bytes = b"T") -> None:
+def _store_and_corrupt_inline_object(cluster: Cluster, pattern: str, damage: bytes = b"T") -> None:
     """Store an inline object, cut the power, and overwrite the object's first bytes in all files that match
     `pattern`."""
     _run_trilith(cluster, "bucket", "add", "spare", "--dir", cluster.directory)

@@ -22,11 +22,11 @@ from chaos.sim.campaign import FAULT_PREFIX
 from chaos.sim.machine.drives import TOTAL_BYTES, Drive
 from chaos.sim.machine.network import NETWORK
 from chaos.sim.machine.programs import boot
-from chaos.sim.machine.scheduler import WORLD, Process, replace
+from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes
 from chaos.sim.simulate_whole import REST
 from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.copies import run_fork
-from chaos.sim.whole.kept_objects import KeptObjects
+from chaos.sim.whole.kept_objects import DurableObjectsClient
 from chaos.sim.whole.transcript import process_label
 from chaos.sim.whole.votes import VoteChecker
 from chunkd.store.contents import Replica, list_replicas
@@ -45,7 +45,7 @@ class Faults:
     """Injects the faults of one seed. Each method that is named after a kind of fault injects it once, and returns when
     the fault is over."""
 
-    def __init__(self, cluster: Cluster, kinds: Sequence[str], kept: KeptObjects) -> None:
+    def __init__(self, cluster: Cluster, kinds: Sequence[str], kept: DurableObjectsClient) -> None:
         self._cluster, self._servers = cluster, cluster.servers
         self._rng = rng = Random(f"{cluster.seed} faults")
         self._weak = rng.choice(self._servers)
@@ -69,7 +69,7 @@ class Faults:
             self._votes.forget_votes()
         return self.forked_copy in self._kinds
 
-    def follow_advice(self, reasons: str) -> None:
+    def follow_recovery_instructions(self, reasons: str) -> None:
         """Do what the status or a log tells the operator to do, after a fault has destroyed or replaced the data on
         some drives."""
         server, drive = self._weak, self._weak_drives[0]
@@ -78,7 +78,7 @@ class Faults:
         if is_named and len(self._servers) == 1:
             self._power_cycle("fork moved away", [server], [drive])
         elif len(self._servers) > 1 and server.is_damaged:
-            for member in filter(_is_in_use, server.folder.glob("meta-*/")):
+            for member in filter(_is_member_folder_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
                     words = ["member", "replace", member.name, "--yes"]
                 # The other members have restarted since the fork was swapped in.
@@ -171,8 +171,8 @@ class Faults:
         stopped."""
         began, used_s, seconds = WORLD.now, time.thread_time(), self._rng.uniform(2, 12)
         self._record_fault("busy", f"for {seconds:.1f} s")
-        replace(sizing, ROUNDS_BEFORE_RETIRING=2)
-        replace(time, thread_time=lambda: used_s + min(seconds, WORLD.now - began))
+        replace_attributes(sizing, ROUNDS_BEFORE_RETIRING=2)
+        replace_attributes(time, thread_time=lambda: used_s + min(seconds, WORLD.now - began))
         WORLD.sleep(seconds + self._rng.uniform(0, 6))
 
     def late_deletion(self) -> None:
@@ -186,9 +186,9 @@ class Faults:
                 WORLD.sleep(self._rng.uniform(0, 2))
             return delete(store, names, horizon)
 
-        replace(Store, delete=delayed_delete)
+        replace_attributes(Store, delete=delayed_delete)
         WORLD.sleep(5)
-        replace(Store, delete=delete)
+        replace_attributes(Store, delete=delete)
 
     def cold_pages(self) -> None:
         """Make all metadata databases appear to be out of the page cache, and delay the threads that access them."""
@@ -199,9 +199,9 @@ class Faults:
             return measured(pages, work, *arguments)
 
         self._record_fault("cold pages", "for 5 s")
-        replace(PageFaultTracker, faults_until=math.inf, call_and_record_faults=delayed_measured)
+        replace_attributes(PageFaultTracker, faults_until=math.inf, call_and_record_faults=delayed_measured)
         WORLD.sleep(5)
-        replace(PageFaultTracker, faults_until=-math.inf, call_and_record_faults=measured)
+        replace_attributes(PageFaultTracker, faults_until=-math.inf, call_and_record_faults=measured)
 
     # ---- hosts
 
@@ -236,10 +236,12 @@ class Faults:
                 began.set()
             original["_switch_to_copy"](*arguments)
 
-        replace(compaction, COMPACTION_DELAY_S=1.0)
-        replace(compaction.Compaction, _is_due=lambda _: True, _switch_to_copy=switch_to)
+        replace_attributes(compaction, COMPACTION_DELAY_S=1.0)
+        replace_attributes(compaction.Compaction, _is_due=lambda _: True, _switch_to_copy=switch_to)
         has_begun = began.wait(12)
-        replace(compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_copy"])
+        replace_attributes(
+            compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_copy"]
+        )
         if has_begun and self._rng.random() < 0.7:
             WORLD.sleep(self._rng.uniform(0, 8 * server.drives[0].sync_s))
             self._power_cycle("power cut in a compaction", [server])
@@ -288,7 +290,7 @@ class Faults:
             (resting.add if (found := rest_ms(lease)) else resting.discard)(lease)
             return found
 
-        replace(StewardLease, _idle_extension_ms=recording_rest_ms)
+        replace_attributes(StewardLease, _idle_extension_ms=recording_rest_ms)
         for server in self._servers:
             server.restore_default_timings()
             self.restart(server)
@@ -382,15 +384,15 @@ class Faults:
             self._kept.corrupted_replicas.append(replica)
 
     def emptied(self) -> None:
-        self._replace_weak_drives("emptied")
+        self._replace_expendable_drives("emptied")
 
     def older_copy(self) -> None:
-        self._replace_weak_drives("older copy")
+        self._replace_expendable_drives("older copy")
 
     def forked_copy(self) -> None:
-        self._replace_weak_drives("forked copy")
+        self._replace_expendable_drives("forked copy")
 
-    def _replace_weak_drives(self, kind: str) -> None:
+    def _replace_expendable_drives(self, kind: str) -> None:
         """During a power cut, replace the contents of the one drive or host that is allowed to lose data, at most once.
         The other hosts may restart at the same time."""
         if self._weak.host.is_on and not self._weak.is_damaged:
@@ -409,7 +411,7 @@ class Faults:
         files = [
             file
             for one in drive.folder.glob("meta-*/")
-            if _is_in_use(one) and (file := database_file_path(one)).exists()
+            if _is_member_folder_in_use(one) and (file := database_file_path(one)).exists()
         ]
         if not files or self._weak.is_damaged or len(self._kept.bodies) < 5:
             return
@@ -460,7 +462,7 @@ def _wait_for_drive_activity(drive: Drive, timeout_s: float) -> None:
     drive.watchers.remove(WORLD.thread)
 
 
-def _is_in_use(member: Path) -> bool:
+def _is_member_folder_in_use(member: Path) -> bool:
     """Return whether a member's folder is in use. The folder of a replaced member has a suffix added to its name."""
     return not member.suffix
 

@@ -32,7 +32,7 @@ _BURST_S = 2.0
 _INLINE_BYTES = 4096
 
 
-class KeptObjects:
+class DurableObjectsClient:
     """A client that writes objects which must never be lost, and checks them.
 
     `bodies` has the acknowledged objects by path, oldest first. `corrupted_replicas` has the replicas that a fault has

@@ -22,7 +22,7 @@ import msgspec
 
 from chaos.sim.machine import files
 from chaos.sim.machine.programs import call_in_process
-from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, replace, wall_time
+from chaos.sim.machine.scheduler import WORLD, deterministic_id, do_nothing, replace_attributes, wall_time
 
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
@@ -52,13 +52,13 @@ def install() -> None:
             if not _UNUSED.search(found.name):
                 importlib.import_module(found.name)
     _replace_system_calls()
-    _replace_forks()
+    _replace_process_forking()
     _follow_moved_database_maps()
     _make_globals_process_local()
-    _seed_keys_and_dates()
+    _make_keys_and_dates_deterministic()
     _make_hashes_deterministic()
     _cache_pure_functions()
-    _lower_thresholds()
+    _lower_large_transaction_threshold()
 
 
 def replace_everywhere(old: object, new: object) -> None:
@@ -81,28 +81,28 @@ def _replace_system_calls() -> None:
     from metaraft.server import state_clock
 
     replace_everywhere(disk.allocate, files.allocate)
-    replace(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=do_nothing)
-    replace(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
+    replace_attributes(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=do_nothing)
+    replace_attributes(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
     replace_everywhere(
         folder_for_cached_reads, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7)
     )
-    replace(SharedMemory, use_huge_pages=do_nothing)
+    replace_attributes(SharedMemory, use_huge_pages=do_nothing)
     replace_everywhere(process.release_memory, do_nothing)
     replace_everywhere(process.set_database_pages_locked, do_nothing)
     replace_everywhere(installed.guard_imports, do_nothing)
     replace_everywhere(state_clock.is_wall_clock_synchronized, lambda: not WORLD.process.host.offset_s)
     roots = work_folder.work_folder_roots
     replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
-    replace(cold_pages, count_major_faults=lambda: 0)
-    replace(lock_table, _SHARED_MEMORY_FOLDER="tmp")
+    replace_attributes(cold_pages, count_major_faults=lambda: 0)
+    replace_attributes(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 
 
-def _lower_thresholds() -> None:
+def _lower_large_transaction_threshold() -> None:
     """Lower the size from which a metadata transaction counts as large, because a seed has too few clients to reach the
     default."""
     from metaraft.storage import applier
 
-    replace(applier, LARGE_TRANSACTION_BYTES_MIN=512)
+    replace_attributes(applier, LARGE_TRANSACTION_BYTES_MIN=512)
 
 
 def _follow_moved_database_maps() -> None:
@@ -119,10 +119,10 @@ def _follow_moved_database_maps() -> None:
             vars(tree).update(vars(Tree(tree.env)))
         return begin(tree)
 
-    replace(Tree, begin=begin_in_current_map)
+    replace_attributes(Tree, begin=begin_in_current_map)
 
 
-def _replace_forks() -> None:
+def _replace_process_forking() -> None:
     from api.runtime.server import kept_ports
     from cluster.errors import Unavailable
     from cluster.local import forks
@@ -134,10 +134,10 @@ def _replace_forks() -> None:
         except (ChildProcessError, Unavailable) as error:
             raise Unavailable("NotChecked", str(error)) from error
 
-    replace_everywhere(forks.prepare_forks, lambda: False)
+    replace_everywhere(forks.preload_modules_for_fork, lambda: False)
     # No exec is simulated; the supervisor restarts the process instead.
     replace_everywhere(kept_ports.keep_ports_open, do_nothing)
-    replace(isolation, _fork_and_read_response=in_fork)
+    replace_attributes(isolation, _fork_and_read_response=in_fork)
 
 
 def _make_globals_process_local() -> None:
@@ -169,7 +169,7 @@ class _Datetime(datetime.datetime):
         return datetime.datetime.fromtimestamp(wall_time(), tz)
 
 
-def _seed_keys_and_dates() -> None:
+def _make_keys_and_dates_deterministic() -> None:
     """Make key generation and dates deterministic, because OpenSSL has its own random source and `datetime` its own
     clock.
 
@@ -184,12 +184,18 @@ def _seed_keys_and_dates() -> None:
     from cluster import identity
     from cluster.local import public
 
-    replace(ec, generate_private_key=lambda curve: ec.derive_private_key(1 + WORLD.random.getrandbits(250), curve))
-    replace(ec.ECDSA, deterministic_signing=True)
-    replace(x25519.X25519PrivateKey, generate=lambda: x25519.X25519PrivateKey.from_private_bytes(os.urandom(32)))
+    replace_attributes(
+        ec, generate_private_key=lambda curve: ec.derive_private_key(1 + WORLD.random.getrandbits(250), curve)
+    )
+    replace_attributes(ec.ECDSA, deterministic_signing=True)
+    replace_attributes(
+        x25519.X25519PrivateKey, generate=lambda: x25519.X25519PrivateKey.from_private_bytes(os.urandom(32))
+    )
     for module in (destination, times, cluster_key, identity, public):
-        replace(module, datetime=_Datetime)
-    replace(processors, datetime=SimpleNamespace(datetime=_Datetime, timezone=datetime.timezone, UTC=datetime.UTC))
+        replace_attributes(module, datetime=_Datetime)
+    replace_attributes(
+        processors, datetime=SimpleNamespace(datetime=_Datetime, timezone=datetime.timezone, UTC=datetime.UTC)
+    )
 
 
 def _cache_pure_functions() -> None:
@@ -202,12 +208,14 @@ def _cache_pure_functions() -> None:
     def build_url(rule: Rule, how: bool, *given: Any, **named: Any) -> Any:
         return compile_builder(rule, how)(*given, **named)
 
-    replace(Rule, _compile_builder=lambda rule, how: lambda *given, **named: build_url(rule, how, *given, **named))
-    replace(hashlib, scrypt=cache(hashlib.scrypt))
-    replace(msgspec.structs, fields=partial(_cached_struct_fields, cache(msgspec.structs.fields)))
-    replace(Path, __truediv__=cache(Path.__truediv__))
+    replace_attributes(
+        Rule, _compile_builder=lambda rule, how: lambda *given, **named: build_url(rule, how, *given, **named)
+    )
+    replace_attributes(hashlib, scrypt=cache(hashlib.scrypt))
+    replace_attributes(msgspec.structs, fields=partial(_cached_struct_fields, cache(msgspec.structs.fields)))
+    replace_attributes(Path, __truediv__=cache(Path.__truediv__))
     parse = cache(tomllib.loads)
-    replace(tomllib, loads=lambda text: copy.deepcopy(parse(text)))
+    replace_attributes(tomllib, loads=lambda text: copy.deepcopy(parse(text)))
 
 
 def _cached_struct_fields(of_class: Callable[[Any], object], struct: object) -> object:
@@ -234,6 +242,6 @@ def _make_hashes_deterministic() -> None:
             if not isinstance(kind, type) or kind.__module__ != module.__name__:
                 continue
             if _has_address_based_hash(kind):
-                replace(kind, __hash__=stored_serial_number if kind.__dictoffset__ else deterministic_id)
+                replace_attributes(kind, __hash__=stored_serial_number if kind.__dictoffset__ else deterministic_id)
             elif issubclass(kind, msgspec.Struct) and kind.__struct_config__.frozen:
-                replace(kind, __hash__=lambda one: hash(msgspec.structs.astuple(one)))
+                replace_attributes(kind, __hash__=lambda one: hash(msgspec.structs.astuple(one)))

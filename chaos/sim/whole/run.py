@@ -52,11 +52,11 @@ from chaos.load.verdict import find_violations
 from chaos.sim import line_coverage
 from chaos.sim.machine import programs
 from chaos.sim.machine.scheduler import WORLD
-from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, REST, Plan, Request
+from chaos.sim.simulate_whole import GROWTH, ONE_FOLDER, REST, SeedPlan, SeedRequest
 from chaos.sim.whole import disasters
 from chaos.sim.whole.cluster import Cluster
 from chaos.sim.whole.faults import Faults
-from chaos.sim.whole.kept_objects import BUCKET, KeptObjects
+from chaos.sim.whole.kept_objects import BUCKET, DurableObjectsClient
 from chaos.sim.whole.transcript import Transcript
 from cluster.process import raise_open_files_limit
 
@@ -91,7 +91,7 @@ _CLIENTS: dict[str, tuple[Any, Callable[[Any], Awaitable[None]]]] = {
 }
 
 
-def run_and_exit(request: Request, folder: Path) -> NoReturn:
+def run_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
     """Run a seed in an empty directory, print its result, and exit the process."""
     transcript = Transcript(request)
     try:
@@ -140,14 +140,14 @@ def _run_scenario(cluster: Cluster, name: str, *arguments: str) -> NoReturn:
     cluster.transcript.finish_seed()
 
 
-async def _run_plan_with_services(cluster: Cluster, plan: Plan, seconds: float) -> None:
+async def _run_plan_with_services(cluster: Cluster, plan: SeedPlan, seconds: float) -> None:
     async with trio.open_nursery() as services:
         await _execute_plan(cluster, plan, seconds, services)
         services.cancel_scope.cancel()
 
 
-async def _execute_plan(cluster: Cluster, plan: Plan, seconds: float, services: trio.Nursery) -> None:
-    transcript, kept = cluster.transcript, KeptObjects(cluster)
+async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, services: trio.Nursery) -> None:
+    transcript, kept = cluster.transcript, DurableObjectsClient(cluster)
     faults = Faults(cluster, plan.faults, kept)
     accesses = cluster.accesses()
     dialect, is_large = WORLD.random.choice((S3Dialect, S3Dialect, RestDialect)), "large" in plan.features
@@ -159,9 +159,9 @@ async def _execute_plan(cluster: Cluster, plan: Plan, seconds: float, services: 
     cluster.start(drives=WORLD.random.choice((1, 1, 2, 3)) if GROWTH in plan.faults else None)
     if "cut-first-start" in plan.faults:
         await trio.to_thread.run_sync(faults.cut_first_start)
-    await _wait_until_formed(cluster)
+    await _wait_until_cluster_formed(cluster)
     if await trio.to_thread.run_sync(faults.prepare_drive_copies):
-        await _wait_until_formed(cluster)
+        await _wait_until_cluster_formed(cluster)
     for bucket in (load.bucket, BUCKET):
         response = await Connection(cluster.access(), s3=True).request("PUT", f"/{bucket}")
         assert response.status == 200, response.body
@@ -214,7 +214,7 @@ async def _prepare_feature(cluster: Cluster, feature: str, services: trio.Nurser
             )
         case "transfers":
             await (bank := BankWorkload(cluster.accesses(), cluster.seed, WriteTimeline())).create_accounts()
-            return partial(bank.run, 2, 2 * INTERVAL_S), partial(_check_bank, cluster, bank)
+            return partial(bank.run, 2, 2 * INTERVAL_S), partial(_check_bank_workload, cluster, bank)
         case "backed-up":
             drive = cluster.new_drive(cluster.servers[0].host, "backups")
             return partial((backups := BackupWorkload(cluster, drive.folder / "saved")).run, 3), backups.check
@@ -224,12 +224,12 @@ async def _prepare_feature(cluster: Cluster, feature: str, services: trio.Nurser
             return client.run, partial(client.check, RECOVERY_TIMEOUT_S) if feature == "replicated" else client.check
 
 
-async def _check_bank(cluster: Cluster, bank: BankWorkload) -> None:
+async def _check_bank_workload(cluster: Cluster, bank: BankWorkload) -> None:
     for violation in await bank.check():
         cluster.record_violation(violation)
 
 
-async def _wait_until_formed(cluster: Cluster) -> None:
+async def _wait_until_cluster_formed(cluster: Cluster) -> None:
     """Wait until each host runs a member and reports `ok`."""
     until, hosts = WORLD.now + HEALED_S_MAX, len(cluster.servers)
     while True:
@@ -250,11 +250,11 @@ async def _first_status_problem(cluster: Cluster) -> str:
     return ""
 
 
-async def _wait_until_healed(cluster: Cluster, kept: KeptObjects, faults: Faults) -> None:
+async def _wait_until_healed(cluster: Cluster, kept: DurableObjectsClient, faults: Faults) -> None:
     began = honest_at = WORLD.now
     while True:
         complaint = await _first_status_problem(cluster)
-        await trio.to_thread.run_sync(faults.follow_advice, complaint)
+        await trio.to_thread.run_sync(faults.follow_recovery_instructions, complaint)
         under_replicated, unwanted = kept.inspect_drives()
         if complaint or not under_replicated:
             honest_at = WORLD.now

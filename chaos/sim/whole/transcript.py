@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from chaos.sim.machine.scheduler import WORLD, Process
-from chaos.sim.simulate_whole import Request, Result
+from chaos.sim.simulate_whole import SeedRequest, SeedResult
 
 LINES_KEPT = 40
 """The number of transcript lines that are shown before a violation."""
@@ -30,7 +30,7 @@ class Transcript:
     """Records the events of one seed, and builds its result, which includes the `counts` and the executed `lines` of
     the product."""
 
-    def __init__(self, request: Request) -> None:
+    def __init__(self, request: SeedRequest) -> None:
         self.counts = Counter[str]()
         self.lines: dict[str, list[int]] = {}
         self._request = request
@@ -66,7 +66,7 @@ class Transcript:
         """Print the seed's result, and exit the real process. The result's digest covers the transcript and every
         scheduling decision."""
         self._digest.update(f"{WORLD.now} {WORLD.switches} {WORLD.random.random()}".encode())
-        result = Result(
+        result = SeedResult(
             self._request.seed,
             broken=broken,
             digest=self._digest.hexdigest()[:16],

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from chaos.sim.machine.scheduler import WORLD, Host, Thread, replace
+from chaos.sim.machine.scheduler import WORLD, Host, Thread, replace_attributes
 from chaos.sim.whole.transcript import Transcript, process_label
 from metaraft.journal.journal import Journal
 from metaraft.raft.messages import Message, VoteResponse
@@ -27,7 +27,7 @@ class VoteChecker:
             self._check_vote_remembered(journal)
             start(loop, core, journal, *more, send=partial(self._send_and_record, journal.incarnation, send), **named)
 
-        replace(ReadyLoop, __init__=watched)
+        replace_attributes(ReadyLoop, __init__=watched)
 
     def forget_votes(self) -> None:
         """Discard the recorded votes, because a fault has rolled a member back to a state before its later votes."""

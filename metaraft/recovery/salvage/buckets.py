@@ -14,7 +14,7 @@ from metaraft.protocol.model import DEFAULT_SPACE, Bucket, Replicated
 from metaraft.protocol.queries.lifecycle import LifecycleScan
 from metaraft.protocol.replication import BacklogEntry
 from metaraft.recovery.salvage.draft import SCRATCH_PREFIX, SalvageDatabase
-from metaraft.recovery.salvage.findings import BlockedFinding, FindingReporter, HostContext, LossFinding
+from metaraft.recovery.salvage.findings import BlockedFinding, FindingReporter, LossFinding, RecoveryHostInfo
 from metaraft.recovery.salvage.gaps import prefix_range
 from metaraft.rows import feeds, inventory, replication
 from metaraft.rows.bucket_snapshots.snapshots import snapshot_key
@@ -64,7 +64,7 @@ def store_bucket_with_unique_name(rows: SalvageDatabase, bucket: Bucket) -> Buck
     return bucket
 
 
-def rebuild_buckets(rows: SalvageDatabase, host: HostContext, report: FindingReporter) -> dict[int, Bucket]:
+def rebuild_buckets(rows: SalvageDatabase, host: RecoveryHostInfo, report: FindingReporter) -> dict[int, Bucket]:
     """Rebuild the bucket rows and the name index, and return all buckets by id. A bucket whose row is lost is recreated
     with safe defaults."""
     names = {decode_name(value).bucket_id: key[1:].decode() for key, value in rows.scan_prefixes(Kind.NAME)}

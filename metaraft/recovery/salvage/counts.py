@@ -10,7 +10,7 @@ from metaraft.protocol import model
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket, Chunk, DefinedClass, Part, Upload, Usage, Version
 from metaraft.recovery.salvage.buckets import bucket_id_of, bucket_rows_prefix
 from metaraft.recovery.salvage.draft import SCRATCH_PREFIX, SalvageDatabase
-from metaraft.recovery.salvage.findings import HostContext
+from metaraft.recovery.salvage.findings import RecoveryHostInfo
 from metaraft.recovery.salvage.gaps import prefix_range
 from metaraft.rows import lookups, quotas, schema
 from metaraft.rows.classes import all_classes, class_key
@@ -25,7 +25,7 @@ _decode_assembly = msgspec.msgpack.Decoder(UploadAssembly).decode
 
 
 def recompute_counters(
-    rows: SalvageDatabase, counters: Counters, buckets: Mapping[int, Bucket], host: HostContext
+    rows: SalvageDatabase, counters: Counters, buckets: Mapping[int, Bucket], host: RecoveryHostInfo
 ) -> None:
     """Recompute all chunk reference counts, usage counters and quotas from the salvaged versions and uploads.
 
@@ -42,8 +42,8 @@ def recompute_counters(
     for _, value in rows.scan_prefixes(Kind.UPLOAD):
         _count_class_and_key_usage(rows, counters, upload := lookups.decode_upload(value))
         for key, _ in rows.scan_prefixes(schema.upload_parts_prefix(DEFAULT_SPACE, upload.upload_id)):
-            _keep_part(rows, upload.upload_id, schema.part_number(key))
-    _find_holders(rows, counters, host)
+            _mark_part_in_use(rows, upload.upload_id, schema.part_number(key))
+    _find_disks_of_lost_chunk_rows(rows, counters, host)
     _drop_unused_rows(rows, counters.next_revision(DEFAULT_SPACE))
     rows.delete_prefixes(SCRATCH_PREFIX)
     counters.flush()
@@ -94,12 +94,12 @@ def _count_body_references(rows: SalvageDatabase, bucket: Bucket, version: Versi
             )
             rows.store(key, replace(old, count=old.count + 1))
             for number, _ in () if old.count else numbers:
-                _keep_part(rows, upload_id, number)
+                _mark_part_in_use(rows, upload_id, number)
         case _:
             pass
 
 
-def _keep_part(rows: SalvageDatabase, upload_id: bytes, number: int) -> None:
+def _mark_part_in_use(rows: SalvageDatabase, upload_id: bytes, number: int) -> None:
     part = lookups.find_part(rows, DEFAULT_SPACE, upload_id, number)
     assert part is not None, "versions and uploads with missing parts must have been removed earlier"
     rows.put(SCRATCH_PREFIX + schema.part_key(DEFAULT_SPACE, upload_id, number), b"")
@@ -128,7 +128,7 @@ def _count_chunk_reference(rows: SalvageDatabase, key: bytes, size: int, stripe:
     rows.store(key, replace(old, count=old.count + 1, zero_since=None, garbage=False))
 
 
-def _find_holders(rows: SalvageDatabase, counters: Counters, host: HostContext) -> None:
+def _find_disks_of_lost_chunk_rows(rows: SalvageDatabase, counters: Counters, host: RecoveryHostInfo) -> None:
     """Find the disks that store the chunks whose rows were lost, by listing the replicas on this host's disks. The
     steward's repair later finds the replicas on other hosts."""
     if rows.first(*prefix_range(SCRATCH_PREFIX + schema.kind_prefix(Kind.CHUNK))) is None:

@@ -49,7 +49,7 @@ type FindingReporter = Callable[[LossFinding | BlockedFinding], None]
 
 
 @dataclass(frozen=True)
-class HostContext:
+class RecoveryHostInfo:
     """The information that the recovering host has apart from the metadata rows.
 
     `root` is the name of the root user, and `copies` is the default number of replicas for buckets. `founding_level` is
@@ -65,7 +65,7 @@ class HostContext:
     now_s: int
 
 
-def describe_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[LossFinding]:
+def describe_lost_key_ranges(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[LossFinding]:
     """Yield a report of possible loss for each lost key range (gap) among the rows that cannot be rebuilt, starting
     with objects."""
     for kind, (_, noun) in sorted(LOSS_RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
@@ -76,12 +76,12 @@ def describe_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[LossFin
             starts = {one.name: bucket_key(one.space, one.bucket_id, kind) for one in possible}
         for bucket, start in starts.items() if noun else ():
             names = (
-                _name_bounds(start, one) if kind in _BY_OBJECT + _BY_NAME else ("", "")
+                _first_and_last_name_in_range(start, one) if kind in _BY_OBJECT + _BY_NAME else ("", "")
                 for one in gaps.intersection(prefix_range(start))
             )
             yield from (LossFinding(noun, bucket, *one, is_certain=False) for one in dict.fromkeys(names))
 
 
-def _name_bounds(start: bytes, keys: KeyRange) -> tuple[str, str]:
+def _first_and_last_name_in_range(start: bytes, keys: KeyRange) -> tuple[str, str]:
     first, last = (key[len(start) :].partition(b"\0")[0] if key.startswith(start) else b"" for key in keys)
     return first.removesuffix(b"\1").decode(errors="replace"), last.removesuffix(b"\1").decode(errors="replace")

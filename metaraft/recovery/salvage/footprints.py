@@ -68,7 +68,7 @@ def is_background_work(command: object) -> bool:
     return is_stewards or isinstance(command, iam.ReportKeyUse)
 
 
-class CommandFootprint:
+class CommandAffectedRanges:
     """Computes the key ranges of the rows that the command in an envelope may have changed."""
 
     def __init__(self, rows: SalvageDatabase, envelope: Envelope) -> None:

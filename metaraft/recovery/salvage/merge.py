@@ -20,15 +20,15 @@ from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.membership import is_command_batch
 from metaraft.rebuild.logs import LogPosition
-from metaraft.rebuild.routes import find_longest_route
+from metaraft.rebuild.routes import find_longest_replayable_range
 from metaraft.recovery.newest import (
     consistent_log_spans,
+    convert_database_to_backup_file,
     entries_without_membership_changes,
     no_metadata_error,
-    seal_backup,
 )
 from metaraft.recovery.salvage.draft import SCRATCH_PREFIX, SalvageDatabase
-from metaraft.recovery.salvage.findings import FindingReporter, HostContext
+from metaraft.recovery.salvage.findings import FindingReporter, RecoveryHostInfo
 from metaraft.recovery.salvage.gaps import ALL_ROWS, Gaps, prefix_range
 from metaraft.recovery.salvage.pages import PageFile
 from metaraft.recovery.salvage.repair import make_consistent, recreate_essential_rows
@@ -57,7 +57,7 @@ def salvage(
     sources: Sequence[MetadataSource],
     setup: bytes,
     file: Path,
-    host: HostContext,
+    host: RecoveryHostInfo,
     report: FindingReporter,
     *,
     beyond: LogPosition | None = None,
@@ -87,13 +87,15 @@ def salvage(
                 raise no_metadata_error(sources)
             make_consistent(rows, host, report)
         size = rows.finish(cluster_id := logs[0].cluster_id)
-        manifest = seal_backup(rows.folder / DATA_FILE, size, cluster_id, rows.position, rows.set_hash.hex(), setup)
+        manifest = convert_database_to_backup_file(
+            rows.folder / DATA_FILE, size, cluster_id, rows.position, rows.set_hash.hex(), setup
+        )
         (rows.folder / DATA_FILE).replace(file)
         return manifest
 
 
 class _Merge:
-    def __init__(self, logs: Sequence[MetadataSource], host: HostContext, work: Path, stack: ExitStack) -> None:
+    def __init__(self, logs: Sequence[MetadataSource], host: RecoveryHostInfo, work: Path, stack: ExitStack) -> None:
         self._logs, self._host, self._work, self._stack = logs, host, work, stack
         self._spans = consistent_log_spans(logs, logs[0])
         self._files: list[PageFile] = []
@@ -140,13 +142,13 @@ class _Merge:
         """Return the rows from which the merge starts: the rows of a new cluster if a log starts at the cluster's
         creation, and otherwise no rows, with the entire key range marked as unknown."""
         rows, level = self._create_working_database("first", LogPosition()), self._host.founding_level
-        if level and find_longest_route(self._spans, rows.position).pieces:
+        if level and find_longest_replayable_range(self._spans, rows.position).pieces:
             initialize_state_rows(rows, level)
             return rows
         rows.gaps.add(ALL_ROWS)
         if not self._copies:
             starts = {one.first - 1 for one in self._spans} - {one.last for one in self._spans}
-            routes = (find_longest_route(self._spans, LogPosition(0, index)) for index in sorted(starts))
+            routes = (find_longest_replayable_range(self._spans, LogPosition(0, index)) for index in sorted(starts))
             best = max(routes, key=lambda one: one.end.entry - one.start.entry, default=None)
             rows.position = best.start if best else self.end
             self._add_rows_from_outdated_pages(rows)
@@ -155,7 +157,7 @@ class _Merge:
     def _replay_log_until(self, rows: SalvageDatabase, until: LogPosition | None) -> None:
         if rows.position != until and (until is None or rows.first(*ALL_ROWS)):
             recreate_essential_rows(rows, self._host)
-            entries = entries_without_membership_changes(find_longest_route(self._spans, rows.position))
+            entries = entries_without_membership_changes(find_longest_replayable_range(self._spans, rows.position))
             replay(
                 rows,
                 takewhile(lambda one: until is None or one.index <= until.entry, entries),

@@ -45,7 +45,7 @@ def new_delete_marker(bucket: Bucket, revision: int, date_ms: int) -> Version:
     return Version(revision, date_ms, 0, "", "", DeleteMarker(), owner=bucket.owner, null=False)
 
 
-def remove_doubtful_versions(
+def remove_possibly_outdated_versions(
     rows: SalvageDatabase, counters: Counters, buckets: dict[int, Bucket], report: FindingReporter
 ) -> dict[int, Bucket]:
     """Remove the object versions and uploads that are incomplete or possibly outdated, and mark their keys as unknown.
@@ -109,7 +109,7 @@ def hide_outdated_versions(rows: SalvageDatabase, counters: Counters, bucket: Bu
             is_newest, has_null = False, has_null or version.null
 
 
-def index_given_ids(rows: SalvageDatabase) -> None:
+def rebuild_imported_version_id_index(rows: SalvageDatabase) -> None:
     """Rebuild the index of version ids that were copied from other stores (GIVEN_ID rows)."""
     rows.delete_prefixes(Kind.GIVEN_ID)
     for key, value in rows.scan_prefixes(Kind.VERSION, Kind.PAST):

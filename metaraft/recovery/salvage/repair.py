@@ -6,9 +6,18 @@ from metaraft.recovery.salvage.access import repair_access_rows
 from metaraft.recovery.salvage.buckets import bucket_rows_prefix, rebuild_buckets, repair_bucket_features
 from metaraft.recovery.salvage.counts import recompute_counters
 from metaraft.recovery.salvage.draft import SalvageDatabase
-from metaraft.recovery.salvage.findings import BlockedFinding, FindingReporter, HostContext, describe_gaps
+from metaraft.recovery.salvage.findings import (
+    BlockedFinding,
+    FindingReporter,
+    RecoveryHostInfo,
+    describe_lost_key_ranges,
+)
 from metaraft.recovery.salvage.gaps import prefix_range
-from metaraft.recovery.salvage.objects import hide_outdated_versions, index_given_ids, remove_doubtful_versions
+from metaraft.recovery.salvage.objects import (
+    hide_outdated_versions,
+    rebuild_imported_version_id_index,
+    remove_possibly_outdated_versions,
+)
 from metaraft.recovery.salvage.replay import skip_revisions
 from metaraft.recovery.salvage.rules import LossHandling, kinds_with_handling
 from metaraft.recovery.salvage.snapshots import repair_snapshots
@@ -22,7 +31,7 @@ _BUCKET_IDS_SKIPPED = 1 << 20
 """The number of bucket ids to skip if the id counter is lost, because deleted buckets may have used them."""
 
 
-def recreate_essential_rows(rows: SalvageDatabase, host: HostContext) -> None:
+def recreate_essential_rows(rows: SalvageDatabase, host: RecoveryHostInfo) -> None:
     """Recreate the state, space and disk rows that every command needs, if they are lost. Their keys stay marked as
     unknown, because the recreated values are guesses."""
     if STATE_KEY in rows.gaps or _SPACE_KEY in rows.gaps:
@@ -46,7 +55,7 @@ def recreate_essential_rows(rows: SalvageDatabase, host: HostContext) -> None:
         skip_revisions(rows)
 
 
-def make_consistent(rows: SalvageDatabase, host: HostContext, report: FindingReporter) -> None:
+def make_consistent(rows: SalvageDatabase, host: RecoveryHostInfo, report: FindingReporter) -> None:
     """Turn incomplete salvaged rows into a consistent database, and report what was lost or blocked.
     `recreate_essential_rows` must have been called first."""
     for kind in kinds_with_handling(LossHandling.DROPPED) | kinds_with_handling(LossHandling.INDEXED) - {
@@ -65,15 +74,15 @@ def make_consistent(rows: SalvageDatabase, host: HostContext, report: FindingRep
     state.next_bucket_id += _BUCKET_IDS_SKIPPED * (STATE_KEY in rows.gaps)
     repair_access_rows(rows, host.now_s, report)
     buckets = rebuild_buckets(rows, host, report)
-    aside = remove_doubtful_versions(rows, counters, buckets, report)
-    for lost in describe_gaps(rows.gaps, buckets):
+    aside = remove_possibly_outdated_versions(rows, counters, buckets, report)
+    for lost in describe_lost_key_ranges(rows.gaps, buckets):
         report(lost)
     repair_bucket_features(rows, counters, buckets, report)
     for number, bucket in buckets.items():
         hide_outdated_versions(rows, counters, bucket, report)
         buckets[number] = repair_snapshots(rows, counters, bucket, report)
         rows.store(bucket_rows_prefix(bucket), buckets[number])
-    index_given_ids(rows)
+    rebuild_imported_version_id_index(rows)
     if STATE_KEY in rows.gaps:  # the newest stored timestamp may come from a wrong clock
         state.clock = Clock(state.date_ms, min((one.created_ms for one in buckets.values()), default=0))
         report(BlockedFinding("clock", "for retention and expiry", "the cluster's record of elapsed time is lost"))

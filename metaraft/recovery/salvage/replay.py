@@ -22,7 +22,7 @@ from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_command_batch
 from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage.draft import SalvageDatabase
-from metaraft.recovery.salvage.footprints import CommandFootprint, is_background_work
+from metaraft.recovery.salvage.footprints import CommandAffectedRanges, is_background_work
 from metaraft.recovery.salvage.gaps import prefix_range, single_key_range
 from metaraft.recovery.salvage.rules import LossHandling, kinds_with_handling
 from metaraft.rows.encoding import encode_row
@@ -167,22 +167,22 @@ class _GapTrackingMachine(Machine):
         if (
             is_repeated
             or unknown - _BOOKKEEPING_KINDS
-            or any(one.code not in certain for one in _find_nested(result, Failed))
+            or any(one.code not in certain for one in _find_nested_instances(result, Failed))
             or any(
                 (one.revision or revision_from_version_id(one.version_id)) > rows.exact_until
-                for one in _find_nested(envelope.command, VersionSelector)
+                for one in _find_nested_instances(envelope.command, VersionSelector)
             )
         ):
             written = (
                 single_key_range(key) for key in self._watched.previous_values if key[0] not in _BOOKKEEPING_KINDS
             )
-            for keys in [*CommandFootprint(rows, envelope).affected_ranges(envelope.command), *written]:
+            for keys in [*CommandAffectedRanges(rows, envelope).affected_ranges(envelope.command), *written]:
                 rows.gaps.add(keys)
 
 
-def _find_nested[T](value: object, kind: type[T]) -> Iterator[T]:
+def _find_nested_instances[T](value: object, kind: type[T]) -> Iterator[T]:
     if isinstance(value, kind):
         yield value
     elif isinstance(value, msgspec.Struct | tuple):
         for one in value if isinstance(value, tuple) else msgspec.structs.astuple(value):
-            yield from _find_nested(one, kind)
+            yield from _find_nested_instances(one, kind)

@@ -18,7 +18,7 @@ from metaraft.rows.bucket_snapshots.timeline import HistoryEra, timeline_of
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES
 from metaraft.rows.lookups import decode_version
 from metaraft.rows.schema import Kind, kind_prefix, version_key
-from metaraft.state.bucket_snapshots.history import extend_sweep, put_timeline
+from metaraft.state.bucket_snapshots.history import extend_trim_range, put_timeline
 from metaraft.state.counters import Counters
 
 _KINDS = (Kind.VERSION, Kind.PAST)
@@ -47,7 +47,7 @@ def repair_snapshots(rows: SalvageDatabase, counters: Counters, bucket: Bucket, 
         rows.delete_prefixes(ticks)
         timeline = replace(timeline, eras=(HistoryEra(revision, date_ms),), floor=revision, latest_ms=date_ms)
         report(LossFinding("the history of past states", bucket.name))
-    put_timeline(counters, bucket, extend_sweep(timeline, 0, has_rows * (timeline.floor or revision)))
+    put_timeline(counters, bucket, extend_trim_range(timeline, 0, has_rows * (timeline.floor or revision)))
     return replace(bucket, snapshot=max(revisions, default=0))
 
 
@@ -70,7 +70,7 @@ def _hide_outdated_in_snapshots(rows: SalvageDatabase, counters: Counters, bucke
                     hiding = new_delete_marker(bucket, older.revision + 1, older.created_ms)
                     rows.store(marker_key, replace(hiding, ended=counters.next_revision(bucket.space)))
             start = key[1:] + b"\0"
-        heads = kind_prefix(Kind.PREVIOUS) + past.heads_row_key(versions)[1:]
+        heads = kind_prefix(Kind.PREVIOUS) + past.head_revisions_row_key(versions)[1:]
         if rows.gaps.intersection(prefix_range(heads)) and rows.first(*prefix_range(versions)):
             rows.delete_prefixes(heads)
             rows.store(

@@ -42,7 +42,7 @@ class Tree:
             scratch.flush()
             with mmap.mmap(scratch.fileno(), 0) as marks:
                 start = b""
-                for row, follows in heapq.merge(*_TreeWalk(self, marks).sorted_row_runs()):
+                for row, follows in heapq.merge(*_TreeWalk(self, marks).sorted_row_iterators()):
                     if not follows:
                         gaps.add((start, row.key))
                     if row.state != "good":
@@ -104,7 +104,7 @@ class _TreeWalk:
             self._mark_free_pages(tree.meta.free_root, 1) and self._free_pages == tree.meta.free_pages
         )
 
-    def sorted_row_runs(self) -> list[Iterator[tuple[SalvagedRow, bool]]]:
+    def sorted_row_iterators(self) -> list[Iterator[tuple[SalvagedRow, bool]]]:
         """Return one sorted iterator of rows for the tree, and one for each subtree that has lost its parent. Each row
         comes with a flag that is True if no row is missing directly before it."""
         for _ in self._rows_in_subtree(self._meta.root, _ANY_KEY, 1):
@@ -112,11 +112,11 @@ class _TreeWalk:
         is_root = not self._has_other_depth
         tops = self._orphaned_subtree_roots() if self._is_free_list_intact and (self._has_holes or not is_root) else []
         return [
-            self._subtree_run(self._meta.root, is_root=is_root),
-            *(self._subtree_run(one, is_root=False) for one in tops),
+            self._iter_subtree_rows_with_gap_flags(self._meta.root, is_root=is_root),
+            *(self._iter_subtree_rows_with_gap_flags(one, is_root=False) for one in tops),
         ]
 
-    def _subtree_run(self, number: int, *, is_root: bool) -> Iterator[tuple[SalvagedRow, bool]]:
+    def _iter_subtree_rows_with_gap_flags(self, number: int, *, is_root: bool) -> Iterator[tuple[SalvagedRow, bool]]:
         follows = is_root
         for row in self._rows_in_subtree(number, _ANY_KEY, 1):
             if row is not None:

@@ -183,7 +183,7 @@ def find_revision_at_time(
     return decode_tick(tick[1]), int.from_bytes(tick[0][-_TIME_BYTES:]) <= following.since_ms
 
 
-def oldest_tick(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
+def oldest_time_index_entry(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
     """Return the key and the revision of a bucket's oldest TICK row (which maps a time to a revision), or None."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.TICK)
     row = rows.first(start, prefix_range_end(start))
@@ -196,7 +196,7 @@ def is_snapshot_maintenance_due(rows: Reader, bucket: Bucket, timeline: Timeline
         return True
     if any(one.is_due(state.date_ms) for one in timeline.schedules):
         return True
-    if (tick := oldest_tick(rows, bucket)) is None:
+    if (tick := oldest_time_index_entry(rows, bucket)) is None:
         return False
     oldest_ms = oldest_history_time(bucket, timeline, state)
     return oldest_ms is None or tick[1] < find_revision_at_time(rows, bucket, timeline, oldest_ms, revision)[0]

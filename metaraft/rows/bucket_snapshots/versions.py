@@ -100,16 +100,16 @@ def version_as_of(rows: Reader, version_row: bytes, version: Version, revision: 
     return msgspec.structs.replace(version, tags=attributes.tags, acl=attributes.acl, lock=attributes.lock)
 
 
-def heads_row_key(versions: bytes) -> bytes:
+def head_revisions_row_key(versions: bytes) -> bytes:
     """Return the row key of an object's pseudo-version 0, which preserves which of the object's versions were its
     current and its null version (`HeadRevisions`). No real version has the revision 0."""
     return version_key(versions, 0)
 
 
-def find_preserved_heads(rows: Reader, versions: bytes, revision: int) -> HeadRevisions | None:
+def find_preserved_current_and_null(rows: Reader, versions: bytes, revision: int) -> HeadRevisions | None:
     """Return the current and the null version (`HeadRevisions`) that a key had at `revision`, if a later change has
     preserved them. Otherwise return None."""
-    row = first_attribute_change_after(rows, heads_row_key(versions), revision)
+    row = first_attribute_change_after(rows, head_revisions_row_key(versions), revision)
     return None if row is None else _decode_heads(row[1])
 
 

@@ -21,7 +21,7 @@ from metaraft.rows.bucket_snapshots.timeline import revision_at
 from metaraft.rows.bucket_snapshots.versions import (
     REVISION_BYTES,
     decode_end_revision,
-    find_preserved_heads,
+    find_preserved_current_and_null,
     preserved_version_key,
     revision_from_row_key,
     version_as_of,
@@ -132,7 +132,7 @@ class BucketView:
 
         If the key had no version, the result is 0 or later than the view's revision.
         """
-        if (heads := find_preserved_heads(self.rows, versions, self.revision)) is not None:
+        if (heads := find_preserved_current_and_null(self.rows, versions, self.revision)) is not None:
             return heads.current
         live = self.rows.first(versions, versions_range_end(versions))
         return 0 if live is None else revision_from_row_key(live[0])
@@ -181,7 +181,10 @@ class BucketView:
         if current is None or _decode_version(current[1]).null:
             return current
         versions = self._versions_prefix(key)
-        if self._past is not None and (heads := find_preserved_heads(self.rows, versions, self.revision)) is not None:
+        if (
+            self._past is not None
+            and (heads := find_preserved_current_and_null(self.rows, versions, self.revision)) is not None
+        ):
             return self._row_at_revision(key, heads.null)
         if (named := self.rows.get(null_version_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
             return self._row_at_revision(key, _decode_revision(named))

@@ -39,7 +39,7 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
     revision, date_ms = counters.next_revision(bucket.space), counters.state.date_ms
     timeline = expire_history(counters, bucket, timeline_of(counters.rows, bucket))
     if not command.history_ms:
-        timeline = replace(_raise_history_floor(timeline, revision), eras=(), floor=0, latest_ms=0)
+        timeline = replace(_advance_history_start(timeline, revision), eras=(), floor=0, latest_ms=0)
     elif not bucket.history_ms:
         timeline = replace(timeline, eras=(HistoryEra(revision, date_ms),), floor=revision, latest_ms=date_ms)
     put_timeline(counters, bucket, timeline)
@@ -73,7 +73,7 @@ def expire_history(counters: Counters, bucket: Bucket, timeline: Timeline) -> Ti
     floor, _ = find_revision_at_time(counters.rows, bucket, timeline, oldest_ms, revision)
     first = [era for era in timeline.eras if era.since_ms <= oldest_ms][-1]
     eras = (HistoryEra(first.revision, oldest_ms), *(era for era in timeline.eras if era.since_ms > oldest_ms))
-    return replace(_raise_history_floor(timeline, floor), eras=eras, latest_ms=max(timeline.latest_ms, oldest_ms))
+    return replace(_advance_history_start(timeline, floor), eras=eras, latest_ms=max(timeline.latest_ms, oldest_ms))
 
 
 def _start_era_if_clock_set_back(timeline: Timeline, date_ms: int, revision: int) -> Timeline:
@@ -85,14 +85,14 @@ def _start_era_if_clock_set_back(timeline: Timeline, date_ms: int, revision: int
     if not timeline.is_clock_set_back(date_ms):
         return timeline
     eras = (*(era for era in timeline.eras if era.since_ms < date_ms), HistoryEra(revision, date_ms))[-ERAS_MAX:]
-    return replace(_raise_history_floor(timeline, eras[0].revision), eras=eras, latest_ms=date_ms)
+    return replace(_advance_history_start(timeline, eras[0].revision), eras=eras, latest_ms=date_ms)
 
 
-def _raise_history_floor(timeline: Timeline, floor: int) -> Timeline:
-    return replace(extend_sweep(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
+def _advance_history_start(timeline: Timeline, floor: int) -> Timeline:
+    return replace(extend_trim_range(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
 
 
-def extend_sweep(timeline: Timeline, after: int, through: int) -> Timeline:
+def extend_trim_range(timeline: Timeline, after: int, through: int) -> Timeline:
     """Return the timeline with the revisions (after, through] added to `sweep`, the range that the cleanup of preserved
     rows still has to examine. The cleanup then checks the versions that were overwritten or deleted in these revisions.
     """

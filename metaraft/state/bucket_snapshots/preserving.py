@@ -11,7 +11,7 @@ from metaraft.rows.bucket_snapshots.versions import (
     ended_index_key,
     ended_index_prefix,
     first_attribute_change_after,
-    heads_row_key,
+    head_revisions_row_key,
     preserved_usage_key,
     preserved_version_key,
     previous_attributes_key,
@@ -56,10 +56,12 @@ def preserve_attributes(counters: Counters, bucket: Bucket, version_row: bytes, 
     counters.rows.insert(ended_index_prefix(bucket, changed), row_key)
 
 
-def preserve_heads(counters: Counters, bucket: Bucket, versions: bytes, heads: HeadRevisions, changed: int) -> None:
+def preserve_current_and_null_revisions(
+    counters: Counters, bucket: Bucket, versions: bytes, heads: HeadRevisions, changed: int
+) -> None:
     """Preserve which versions of a key were its current and its null version (its `HeadRevisions`) before the revision
     `changed`, if a snapshot or the history needs that."""
-    rows, version_row = counters.rows, heads_row_key(versions)
+    rows, version_row = counters.rows, head_revisions_row_key(versions)
     if bucket.history_ms or first_attribute_change_after(rows, version_row, bucket.snapshot) is None:
         row_key = previous_attributes_key(version_row, changed)
         rows.insert(row_key, encode_row(heads))

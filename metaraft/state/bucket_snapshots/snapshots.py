@@ -30,7 +30,7 @@ from metaraft.rows.bucket_snapshots.timeline import ScheduleState, datetime_from
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, preserved_usage_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, bucket_key, prefix_range_end
-from metaraft.state.bucket_snapshots.history import extend_sweep, put_timeline
+from metaraft.state.bucket_snapshots.history import extend_trim_range, put_timeline
 from metaraft.state.counters import Counters
 
 SNAPSHOT_REMOVALS_MAX = 8
@@ -116,7 +116,9 @@ def _delete_snapshot(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> 
     newer = [one for one in others if one > snapshot.revision]
     _reassign_snapshot_usage(counters, bucket, snapshot.revision, older, newer)
     timeline, through = timeline_of(rows, bucket), newer[0] if newer else revision
-    timeline = extend_sweep(timeline, snapshot.revision, min(through, timeline.floor) if timeline.eras else through)
+    timeline = extend_trim_range(
+        timeline, snapshot.revision, min(through, timeline.floor) if timeline.eras else through
+    )
     put_timeline(counters, bucket, replace(timeline, snapshots=len(others)))
     counters.put_bucket(replace(bucket, snapshot=max(others, default=0)))
     return revision

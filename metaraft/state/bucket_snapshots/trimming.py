@@ -14,12 +14,12 @@ from metaraft.protocol.commands.bucket_snapshots import EraseKey, MaintainSnapsh
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.results import Failed, KeyErased, Result, TrimDone, refused
 from metaraft.rows.bucket_snapshots.snapshots import is_needed_by_snapshot, snapshot_span, snapshots_of
-from metaraft.rows.bucket_snapshots.timeline import Timeline, decode_tick, oldest_tick, timeline_of
+from metaraft.rows.bucket_snapshots.timeline import Timeline, decode_tick, oldest_time_index_entry, timeline_of
 from metaraft.rows.bucket_snapshots.versions import (
     REVISION_BYTES,
     ended_index_key,
     ended_index_prefix,
-    heads_row_key,
+    head_revisions_row_key,
     preserved_version_key,
     previous_attributes_key,
     revision_from_row_key,
@@ -54,12 +54,14 @@ def maintain_snapshots(counters: Counters, bucket: Bucket, _command: MaintainSna
     rows = counters.rows
     counters.next_revision(bucket.space)
     bucket = run_due_schedules(counters, bucket)
-    timeline = _trim_batch(counters, bucket, expire_history(counters, bucket, timeline_of(rows, bucket)))
+    timeline = _delete_unneeded_rows_batch(
+        counters, bucket, expire_history(counters, bucket, timeline_of(rows, bucket))
+    )
     put_timeline(counters, bucket, timeline)
     return TrimDone(more=timeline.sweep is not None)
 
 
-def _trim_batch(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
+def _delete_unneeded_rows_batch(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
     """Delete one batch of expired TICK rows (which map times to revisions), and one batch of preserved rows that no
     snapshot or history needs.
 
@@ -84,7 +86,7 @@ def _trim_batch(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timel
         assert after <= floor, "a sweep ends before the window"
         if not is_needed_by_snapshot(rows, snapshots, row_key, after):
             _delete_preserved_row(counters, bucket, row_key, snapshots)
-    tick = oldest_tick(rows, bucket)
+    tick = oldest_time_index_entry(rows, bucket)
     is_done = len(batch) < BATCH_ROWS and (tick is None or tick[1] >= floor)
     return replace(timeline, sweep=None if is_done else (after, through))
 
@@ -142,7 +144,7 @@ def erase_key_from_snapshots(counters: Counters, bucket: Bucket, command: EraseK
         bisect_left(range(through + 1), True, key=lambda revision: len(version_rows_up_to(revision)) > BATCH_ROWS) - 1
     )
     start, first_head = (
-        previous_attributes_key(row_key, 0) for row_key in (version_key(ended, last), heads_row_key(ended))
+        previous_attributes_key(row_key, 0) for row_key in (version_key(ended, last), head_revisions_row_key(ended))
     )
     attribute_rows = read_batch_keys(start, first_head)
     versions = version_rows_up_to(last) if len(attribute_rows) < BATCH_ROWS else []

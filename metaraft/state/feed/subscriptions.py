@@ -33,7 +33,7 @@ from metaraft.state.feed.changes import get_enabled_feed
 from metaraft.state.feed.counters import Counters
 
 
-def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
+def enable_or_disable_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
     """Enable or disable the change feed of a bucket. The feed stays on while subscriptions or edges need it."""
     if command.on or bucket.feed:
         feed = ensure_feed_enabled(counters, bucket)

@@ -62,7 +62,7 @@ async def test_the_operator_port_is_used_only_if_it_responds_as_that_port() -> N
 async def test_the_clusters_own_ca_is_trusted_only_by_its_pin() -> None:
     async with running_cluster(chunkds=1) as cluster:
         tls = cluster.config.path("tls")
-        public.provide_certificate(tls, public.PublicAccess("https://127.0.0.1"), [])
+        public.install_or_issue_certificate(tls, public.PublicAccess("https://127.0.0.1"), [])
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(tls / public.CERTIFICATE, tls / public.KEY)
         async with served(cluster, tls=context) as s3, served(cluster, operator=True, tls=context):

@@ -5,7 +5,7 @@ import time
 import click
 import pytest
 
-from api.cli.times import parse_time, read_future_time
+from api.cli.times import parse_future_time_option, parse_time
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 
@@ -85,10 +85,11 @@ def test_other_text_is_no_time(typed):
 
 def test_the_end_of_a_retention_is_read_by_the_same_rule_and_needs_a_date(capsys):
     ends = [
-        iso_time(read_future_time("--until", one)) for one in ("2040-01-31", "2040-07-01T12:00", "2040-01-31T12:00:00Z")
+        iso_time(parse_future_time_option("--until", one))
+        for one in ("2040-01-31", "2040-07-01T12:00", "2040-01-31T12:00:00Z")
     ]
     assert ends == ["2040-01-30T23:00:00.000Z", "2040-07-01T10:00:00.000Z", "2040-01-31T12:00:00.000Z"]
     assert capsys.readouterr().err == f"2040-01-31 is {ends[0]}\n2040-07-01T12:00 is {ends[1]}\n"
     for typed in ("2h", "14:30", "yesterday", "soon"):
         with pytest.raises(click.UsageError):
-            read_future_time("--until", typed)
+            parse_future_time_option("--until", typed)

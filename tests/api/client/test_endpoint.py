@@ -92,7 +92,7 @@ def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyP
         access.find_access(None, "http://h:9000")
     keys_in_environment(monkeypatch)
     monkeypatch.setenv("AWS_CA_BUNDLE", "/ca.pem")
-    assert access.find_access(None, "https://h/") == access.Access("https://h", "AK", "SK", "/ca.pem")
+    assert access.find_access(None, "https://h/") == access.ConnectionSettings("https://h", "AK", "SK", "/ca.pem")
 
 
 def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -100,10 +100,12 @@ def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeyp
     with pytest.raises(Refused, match=r"AWS_ENDPOINT_URL needs the keys.*trilith user add"):
         access.find_access(None, None)
     keys_in_environment(monkeypatch)
-    assert access.find_access(None, None) == access.Access("http://a:9000", "AK", "SK", confirmed=False)
+    assert access.find_access(None, None) == access.ConnectionSettings("http://a:9000", "AK", "SK", confirmed=False)
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://b:9000")
     assert access.find_access(None, None).endpoint == "http://b:9000"
-    assert access.find_access(None, None, operator=True) == access.Access("http://b:9000", "AK", "SK", confirmed=False)
+    assert access.find_access(None, None, operator=True) == access.ConnectionSettings(
+        "http://b:9000", "AK", "SK", confirmed=False
+    )
     with pytest.raises(Unavailable, match="trilith up"):  # a folder decides
         access.find_access("none", None)
 
@@ -122,7 +124,7 @@ def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.Monke
         access.find_access(None, None)  # the profile `default` is not used unless it is named
     for name, found in (("p", ("http://p", "P", "SP")), ("default", ("http://d", "D", "S%D"))):
         monkeypatch.setenv("AWS_PROFILE", name)
-        assert access.find_access(None, None) == access.Access(*found, confirmed=False)
+        assert access.find_access(None, None) == access.ConnectionSettings(*found, confirmed=False)
     keys_in_environment(monkeypatch)
     assert access.find_access(None, None).access_key == "AK"
     monkeypatch.setenv("AWS_PROFILE", "none")
@@ -171,7 +173,7 @@ def test_keys_that_are_invalid_in_a_header_are_refused_and_not_shown(
 
 
 def test_the_secret_key_is_not_in_the_repr() -> None:
-    assert "SK" not in repr(access.Access("http://h", "AK", "SK"))
+    assert "SK" not in repr(access.ConnectionSettings("http://h", "AK", "SK"))
 
 
 def test_credentials_readable_by_others_are_refused(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import ATTEMPTS, Client, UploadSource, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
@@ -109,7 +109,7 @@ def test_a_response_of_full_disks_is_not_retried() -> None:
 def test_the_number_of_attempts_can_be_raised() -> None:
     steps = [*[answering(503, error("NoQuorum"))] * ATTEMPTS, answering(200)]
     with scripted(*steps) as script:
-        access = Access(script.endpoint, "AK", "SK")
+        access = ConnectionSettings(script.endpoint, "AK", "SK")
         with Client(access, timeout_s=60, attempts=ATTEMPTS + 1, pause=lambda _: None) as client:
             assert put(client) == 200
 
@@ -126,7 +126,7 @@ def test_a_request_can_be_interrupted_by_another_thread(tmp_path: Path, secure: 
 
     with scripted(interrupt, tls=context) as script:
         endpoint = f"https://127.0.0.1:{script.port}" if secure else script.endpoint
-        client = Client(Access(endpoint, "AK", "SK", certificate=certificate))
+        client = Client(ConnectionSettings(endpoint, "AK", "SK", certificate=certificate))
         waiting.append(client)
         with pytest.raises(OutcomeUnknown):
             client.call("PUT", "/objects/x", body=body_of(b"abc"), size=3, repeatable=False)
@@ -227,7 +227,7 @@ def test_a_file_that_shrinks_or_cannot_be_read_is_refused_without_a_retry() -> N
 
 
 def test_an_invalid_header_is_refused_before_anything_is_sent() -> None:
-    with Client(Access("http://127.0.0.1:1", "AK", "SK")) as client:
+    with Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
         for value in ("a\nInjected: b", "ü"):
             with pytest.raises(Refused, match="Content-Type"):
                 client.call("PUT", "/objects/x", headers={"Content-Type": value})
@@ -252,7 +252,7 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
     other, _ = server_context(tmp_path / "other", "c")
 
     def client(script: Script) -> Client:
-        return Client(Access(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=certificate))
+        return Client(ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=certificate))
 
     with scripted(answering(200, b"hello"), tls=context) as script, client(script) as connected:
         assert connected.call("GET", "/x").body() == b"hello"
@@ -268,7 +268,7 @@ def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) 
 def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path: Path) -> None:
     context, ca_cert = plain_certificates(tmp_path)
     with scripted(answering(200, b"hello"), tls=context) as script:
-        access = Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))
+        access = ConnectionSettings(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))
         with Client(access) as client:
             assert client.call("GET", "/x").body() == b"hello"
 
@@ -299,21 +299,21 @@ def test_a_bucket_is_one_segment_of_the_path() -> None:
 
 def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> None:
     with scripted(answering(403, b"<Error/>")) as script:
-        client = Client(Access(script.endpoint, "AK", "SK", confirmed=False))
+        client = Client(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False))
         with client, pytest.raises(Refused, match="the key was not sent") as raised:
             client.call("GET", "/buckets")
     assert raised.value.code == "NotTrilith"
     ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
     with scripted(ours, answering(200)) as script:
-        with Client(Access(script.endpoint, "AK", "SK", confirmed=False)) as client:
+        with Client(ConnectionSettings(script.endpoint, "AK", "SK", confirmed=False)) as client:
             assert client.call("GET", "/buckets").status == 200
         assert [seen.signed_with for seen in script.seen] == ["", "AK:SK"]
 
 
 def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) -> None:
-    with scripted(answering(200)) as script, Client(Access(script.endpoint, "AK", "SK")) as client:
+    with scripted(answering(200)) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
         client.call("GET", "/buckets")
-    gone = Access(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
+    gone = ConnectionSettings(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
     with Client(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
         client.call("GET", "/buckets")
 
@@ -324,7 +324,7 @@ def test_a_client_that_is_closed_while_it_connects_leaves_no_socket_open(monkeyp
         made.append(socket.socket())
         return made[-1]
 
-    made, client = [], Client(Access("http://127.0.0.1:1", "AK", "SK"), pause=lambda _seconds: None)
+    made, client = [], Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK"), pause=lambda _seconds: None)
     monkeypatch.setattr(socket, "create_connection", connect_after_close)
     with pytest.raises(Unavailable):
         put(client)

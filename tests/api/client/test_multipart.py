@@ -12,7 +12,7 @@ import trio
 
 from api.cli.quotas import describe_quota
 from api.client import multipart, objects, resume_state
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.multipart import UploadOptions
 from api.client.names import Name
@@ -58,7 +58,7 @@ class FileUpload:
     """A file, and the cluster to which a thread uploads it."""
 
     cluster: WholeCluster
-    access: Access
+    access: ConnectionSettings
     file: Path
     data: bytes
     notes: list[str] = field(default_factory=list)

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from api.cli.objects.sync import SyncOptions, SyncResult, _delete_files
+from api.cli.objects.sync import SyncOptions, SyncResult, _delete_extra_files
 from api.client import names
 from api.client.name_collisions import NameCollisionGuard, fold_case_and_unicode
 from cluster.errors import Refused
@@ -24,20 +24,22 @@ def spellings(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("first", "second"), [("A", "a"), ("D/a", "d/a"), (DECOMPOSED, COMPOSED)])
 def test_a_second_key_for_one_file_is_refused(tmp_path, spellings, first, second):
-    spellings.claim(file := tmp_path / first)
+    spellings.reserve_path(file := tmp_path / first)
     file.parent.mkdir(exist_ok=True)
     file.touch()
     with pytest.raises(Refused, match="another spelling"):
-        spellings.claim(tmp_path / second)
-    NameCollisionGuard(tmp_path).claim(file)
+        spellings.reserve_path(tmp_path / second)
+    NameCollisionGuard(tmp_path).reserve_path(file)
 
 
 def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_deleted(tmp_path, spellings):
     (tmp_path / DECOMPOSED).touch()
-    spellings.claim(tmp_path / COMPOSED)
+    spellings.reserve_path(tmp_path / COMPOSED)
     (tmp_path / COMPOSED).hardlink_to(tmp_path / DECOMPOSED)
     (tmp_path / COMPOSED.upper()).touch()
-    _delete_files(tmp_path, [tmp_path / COMPOSED], SyncOptions(checksum=False, delete=True, plan=False), SyncResult())
+    _delete_extra_files(
+        tmp_path, [tmp_path / COMPOSED], SyncOptions(checksum=False, delete=True, plan=False), SyncResult()
+    )
     assert {*os.listdir(tmp_path)} == {COMPOSED, DECOMPOSED}
 
 
@@ -47,4 +49,4 @@ def test_drives_and_backslashes_make_a_path_only_on_windows(monkeypatch, path):
     with monkeypatch.context() as windows:
         windows.setattr(sys, "platform", "win32")
         assert [*map(names.is_local_path, (path, f"box/{path}", f"s3://box/{path}"))] == [True, False, False]
-        assert names.copy_destination(names.parse_name("box"), names.with_slashes(path)).key == "a"
+        assert names.copy_destination(names.parse_name("box"), names.with_forward_slashes(path)).key == "a"

@@ -11,7 +11,7 @@ import pytest
 from awscrt.checksums import crc64nvme
 
 from api.client import listings, objects
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.names import Name
 from api.client.progress import ProgressMeter
@@ -138,7 +138,7 @@ def test_the_content_type_is_guessed_only_for_files_without_an_encoding(
 
 
 def test_a_missing_file_and_a_folder_have_different_errors(tmp_path: Path) -> None:
-    with Client(Access("http://127.0.0.1:1", "AK", "SK")) as client:
+    with Client(ConnectionSettings("http://127.0.0.1:1", "AK", "SK")) as client:
         for path, code in ((tmp_path / "none", "NoSuchFile"), (tmp_path, "NotAFile")):
             with pytest.raises(Refused) as raised:
                 objects.put_file(client, path, X, ProgressMeter(None), {})

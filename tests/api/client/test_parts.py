@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.parts import (
     PART_BYTES,
@@ -90,7 +90,7 @@ def opened(tmp_path: Path) -> Iterator[BinaryIO]:
 def sender(script: Script, opened: BinaryIO, meter: ProgressMeter, *there: PartEntry) -> PartUploader:
     """Sends DATA in parts of nine bytes, except the parts `there`, which the server has."""
     upload = Upload(X, "cafe", 9, {entry.number: entry for entry in there})
-    return PartUploader(Access(script.endpoint, "AK", "SK"), opened.fileno(), upload, meter)
+    return PartUploader(ConnectionSettings(script.endpoint, "AK", "SK"), opened.fileno(), upload, meter)
 
 
 def test_only_missing_parts_are_sent(opened: BinaryIO) -> None:

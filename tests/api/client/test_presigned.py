@@ -9,7 +9,7 @@ from botocore.auth import S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.presigned import presigned_link
 from cluster.errors import Refused
@@ -19,7 +19,7 @@ NOW = datetime.datetime(2026, 1, 31, 12, 0, 0, tzinfo=datetime.UTC)
 
 def link(name: Name, endpoint: str = "http://s3.example.com:9000", method: str = "GET") -> str:
     """A link for an hour, signed on the last day of January 2026."""
-    return presigned_link(Access(endpoint, "AKEY", "the-secret"), method, name, 3600, NOW.timestamp())
+    return presigned_link(ConnectionSettings(endpoint, "AKEY", "the-secret"), method, name, 3600, NOW.timestamp())
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT"])

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.migration.importing.source import SourceClient
 from cluster.errors import Refused
 from cluster.outside_proxy import environment_proxy_for
@@ -51,7 +51,7 @@ def test_another_kind_of_proxy_is_refused_without_its_password(monkeypatch, addr
 def test_a_plain_request_names_the_source_to_the_proxy(monkeypatch):
     with scripted(answering(200, b"1")) as proxy:
         monkeypatch.setenv("http_proxy", f"http://a%40b:c@127.0.0.1:{proxy.port}")
-        with SourceClient(Access(f"http://localhost:{proxy.port}", "AK", "SK")) as client:
+        with SourceClient(ConnectionSettings(f"http://localhost:{proxy.port}", "AK", "SK")) as client:
             assert client.call("GET", "/box/a").body() == b"1"
     (seen,) = proxy.seen
     assert (seen.target, seen.header("Host")) == (f"http://localhost:{proxy.port}/box/a", f"localhost:{proxy.port}")
@@ -70,7 +70,7 @@ def test_https_goes_through_a_tunnel_and_verifies_the_source(monkeypatch, tmp_pa
 
     with scripted(tunnel) as proxy:
         monkeypatch.setenv("HTTPS_PROXY", f"http://a:b@127.0.0.1:{proxy.port}")
-        with SourceClient(Access(f"https://localhost:{proxy.port}", "AK", "SK", str(ca_cert))) as client:
+        with SourceClient(ConnectionSettings(f"https://localhost:{proxy.port}", "AK", "SK", str(ca_cert))) as client:
             assert client.call("GET", "/box/a").body() == b"1"
     assert proxy.seen[0].head.startswith(b"CONNECT localhost:%d " % proxy.port)
     assert proxy.seen[0].header("Proxy-Authorization") == "Basic YTpi"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, server_reason_of
 from api.protocols.s3.protocol.errors import error_response, s3_message
 from cluster.errors import Refused
@@ -14,7 +14,7 @@ def test_a_lock_differs_from_a_missing_right(code, lock):
     sent = Refused(code, "a legal hold")
     with (
         scripted(answering(403, error_response(sent, "request", "host", "/b/k").body)) as script,
-        S3Client(Access(script.endpoint, "key", "secret")) as client,
+        S3Client(ConnectionSettings(script.endpoint, "key", "secret")) as client,
         pytest.raises(Refused) as raised,
     ):
         client.call("DELETE", "/b/k")

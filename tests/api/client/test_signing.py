@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from api.client import signing
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from cluster.errors import Refused
 from tests.api.cli.served import commands
@@ -142,7 +142,7 @@ async def test_an_old_signature_is_refused_and_a_client_with_a_wrong_clock_adapt
 
 
 def test_a_claim_to_be_an_earlier_release_does_not_get_the_secret_without_tls():
-    with scripted(EARLIER_RELEASE) as script, Client(Access(script.endpoint, "AK", "SK")) as client:
+    with scripted(EARLIER_RELEASE) as script, Client(ConnectionSettings(script.endpoint, "AK", "SK")) as client:
         with pytest.raises(Refused, match="TRILITH_SEND_SECRET=1"):
             client.call("GET", "/buckets")
         assert [seen.signed_with for seen in script.seen] == ["AK:SK"]
@@ -152,7 +152,9 @@ def test_a_claim_to_be_an_earlier_release_does_not_get_the_secret_without_tls():
 def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(monkeypatch, tmp_path, is_local):
     monkeypatch.setenv(signing.SEND_SECRET_VARIABLE, "" if is_local else "1")
     with scripted(EARLIER_RELEASE, answering(200)) as script:
-        with Client(Access(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)) as client:
+        with Client(
+            ConnectionSettings(script.endpoint, "AK", "SK", directory=tmp_path if is_local else None)
+        ) as client:
             client.send_json("POST", "/users", {})
         assert (script.seen[1].header("Authorization"), script.seen[1].body) == ("Bearer AK:SK", b"{}")
 
@@ -160,6 +162,6 @@ def test_an_earlier_release_gets_the_secret_on_its_host_or_by_the_users_choice(m
 def test_an_earlier_release_gets_the_secret_over_tls(tmp_path):
     context, ca_cert = plain_certificates(tmp_path)
     with scripted(EARLIER_RELEASE, answering(200), tls=context) as script:
-        with Client(Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))) as client:
+        with Client(ConnectionSettings(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(ca_cert))) as client:
             client.send_json("POST", "/users", {})
         assert (script.seen[0].signed_with, script.seen[1].header("Authorization")) == ("AK:SK", "Bearer AK:SK")

@@ -7,7 +7,7 @@ from api.host.new_address import record_address_change
 from api.steward.host_sync.items import ADDRESS_PREFIX, write_items
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, S3Config, dump, load
 from cluster.errors import Refused
-from cluster.local.address import apply_address_change, lost_address, url_with_new_address
+from cluster.local.address import apply_address_change, missing_configured_address, url_with_new_address
 from cluster.local.hosts import AddressChange, local_nodes_only, moved_member_address, pending_address_change
 
 OLD, OTHER, NEW, NEWER = (f"192.0.2.{number}" for number in (1, 2, 11, 21))
@@ -72,14 +72,14 @@ def test_a_refusal_changes_nothing(tmp_path, addresses, new, level, code):
 def test_an_interrupted_change_can_be_repeated_or_followed_by_another(tmp_path):
     config = host(tmp_path)
     (tmp_path / "meta-1/listen").write_text(f"tcp:{OLD}:7")
-    assert lost_address(config) == OLD
+    assert missing_configured_address(config) == OLD
     assert [record_address_change(load(tmp_path / FILE_NAME), new, ()) for new in (NEW, NEW, NEWER)] == [
         True,
         False,
         True,
     ]
     after = apply_address_change(config, change := pending_address_change(config))
-    assert (change.leaving, lost_address(after), moved_member_address(after, after.member[0])) == (
+    assert (change.leaving, missing_configured_address(after), moved_member_address(after, after.member[0])) == (
         (OLD, NEW),
         "",
         f"tcp:{NEWER}:7",

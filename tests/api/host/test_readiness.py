@@ -2,7 +2,13 @@
 
 import pytest
 
-from api.host.readiness import describe_missing, exit_code, find_missing, may_discover_more_nodes, startup_wait_reason
+from api.host.readiness import (
+    describe_not_ready_reasons,
+    exit_code,
+    find_not_ready_reasons,
+    may_discover_more_nodes,
+    startup_wait_reason,
+)
 
 ALL = {"meta-1", "meta-2", "meta-3", "chunk-1", "chunk-2", "api-1", "steward-1"}
 FIRST = {"meta-1", "chunk-1", "api-1"}
@@ -50,9 +56,9 @@ def test_other_hosts_are_awaited_for_a_moment():
 
 
 def test_a_host_is_ready_without_other_hosts_and_without_a_member_that_has_moved():
-    assert find_missing(facts(), ALL, {}) is None
-    assert find_missing(facts("meta-3", "chunk-2"), FIRST, {}) is None
-    assert find_missing(facts(), ALL, {"meta-2": "meta-2 was replaced"}) is None
+    assert find_not_ready_reasons(facts(), ALL, {}) is None
+    assert find_not_ready_reasons(facts("meta-3", "chunk-2"), FIRST, {}) is None
+    assert find_not_ready_reasons(facts(), ALL, {"meta-2": "meta-2 was replaced"}) is None
 
 
 @pytest.mark.parametrize(
@@ -70,15 +76,15 @@ def test_a_host_is_ready_without_other_hosts_and_without_a_member_that_has_moved
     ],
 )
 def test_any_other_host_says_what_is_missing(status, own, failed, serves, code, line):
-    found = find_missing(status, own, {name: f"{name} failed" for name in failed})
+    found = find_not_ready_reasons(status, own, {name: f"{name} failed" for name in failed})
     assert (found.serves, exit_code(found)) == (serves, code)
-    assert f"  {line}" in describe_missing(found).splitlines()
-    assert "ready" not in describe_missing(found)
+    assert f"  {line}" in describe_not_ready_reasons(found).splitlines()
+    assert "ready" not in describe_not_ready_reasons(found)
 
 
 def test_a_start_without_a_quorum_names_a_fork():
     text = "meta-1, meta-2 have different histories, because a copy of this cluster has run on its own"
     findings = [{"subject": "members", "severity": "degraded", "text": text, "command": ""}]
-    assert f"  {text}" in describe_missing(
-        find_missing(facts("meta-3", leader=None) | {"findings": findings}, FIRST, {})
+    assert f"  {text}" in describe_not_ready_reasons(
+        find_not_ready_reasons(facts("meta-3", leader=None) | {"findings": findings}, FIRST, {})
     )

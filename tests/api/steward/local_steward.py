@@ -10,7 +10,7 @@ import trio
 
 from api.runtime.http.conditions import NO_CONDITION
 from api.steward.garbage_collector import GarbageCollector
-from api.steward.garbage_round import RoundTally
+from api.steward.garbage_round import GarbageRoundCounts
 from api.steward.horizon import Horizon
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Query
@@ -42,9 +42,9 @@ class Steward:
         changed = msgspec.structs.replace(self._o.disks.config.timings, **timings)
         return GarbageCollector(self._o.meta, self._o.disks.nodes, self.horizon, changed)
 
-    async def round(self) -> RoundTally:
+    async def round(self) -> GarbageRoundCounts:
         """One round."""
-        tally = RoundTally()
+        tally = GarbageRoundCounts()
         await self.collector.run_round(self.epoch, tally)
         return tally
 
@@ -55,7 +55,7 @@ class Steward:
         self.horizon.add_sample(state.now_ms, state.machine.revision())
         state.now_ms += HOUR_MS
 
-    async def rounds(self, count: int = 3) -> RoundTally:
+    async def rounds(self, count: int = 3) -> GarbageRoundCounts:
         """Rounds with an hour between them; the tally of the last one."""
         tally = await self.round()
         for _ in range(count - 1):

@@ -12,7 +12,7 @@ from msgspec.msgpack import encode
 from api.core.data.nodes import NodeState
 from api.core.operations.values import ObjectToCopy
 from api.steward import garbage_collector, garbage_queues
-from api.steward.garbage_round import RoundTally
+from api.steward.garbage_round import GarbageRoundCounts
 from api.steward.horizon import Horizon
 from chunkd.store.pack_format import PACKED_BYTES_MAX
 from cluster.errors import Refused, Unavailable
@@ -64,19 +64,19 @@ async def test_an_unreferenced_chunk_is_deleted_from_every_disk_after_the_horizo
         await stored(o, "a")
         kept = await stored(o, "b")
         await delete(o, "a")
-        assert await s.round() == RoundTally(references=1)
+        assert await s.round() == GarbageRoundCounts(references=1)
         await o.put("unrelated", b"small")
         s.horizon.add_sample(o.meta.state.now_ms, o.meta.state.machine.revision())
         o.meta.state.now_ms += HOUR_MS - 1
-        assert await s.round() == RoundTally()
+        assert await s.round() == GarbageRoundCounts()
         assert sorted(replicas(o).values()) == [3, 3]
         o.meta.state.now_ms += 1
-        assert await s.round() == RoundTally(deleted=3)
+        assert await s.round() == GarbageRoundCounts(deleted=3)
         assert sorted(replicas(o).values()) == [3]
         assert sorted(replicas(o, "trashed").values()) == [3]
         assert len(rows(o)) == 1
         await assert_whole(o, "b", kept)
-        assert await s.rounds() == RoundTally()
+        assert await s.rounds() == GarbageRoundCounts()
 
 
 async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_minutes(tmp_path: Path) -> None:
@@ -134,8 +134,8 @@ async def test_much_garbage_is_collected_in_small_steps(tmp_path: Path, monkeypa
             await stored(o, key)
         await delete(o, *keys)
         o.meta.commits.clear()
-        assert await s.round() == RoundTally(references=8)
-        assert await s.rounds(2) == RoundTally(deleted=24)
+        assert await s.round() == GarbageRoundCounts(references=8)
+        assert await s.rounds(2) == GarbageRoundCounts(deleted=24)
         assert replicas(o) == Counter()
         assert sum(isinstance(command, ReleaseChunkReferences) for command in o.meta.commits) == 3 + 2
         assert sum(isinstance(command, MarkGarbage) for command in o.meta.commits) == 1 + 1 + 3
@@ -226,13 +226,13 @@ async def test_a_daemon_that_was_down_deletes_after_its_return(tmp_path: Path) -
     async with steward(tmp_path) as (o, s):
         await unreferenced(o, s)
         await stop_daemon(o, 1)
-        assert await s.rounds(2) == RoundTally(deleted=2, waiting=1)
+        assert await s.rounds(2) == GarbageRoundCounts(deleted=2, waiting=1)
         [row] = rows(o).values()
         assert row.holders == (o.disks.clients[1].disk_id,)
-        assert await s.rounds(2) == RoundTally(), "the chunk is not marked again while its disk is down"
+        assert await s.rounds(2) == GarbageRoundCounts(), "the chunk is not marked again while its disk is down"
         await o.disks.start(1)
         await introduced(o)
-        assert await s.rounds(2) == RoundTally(deleted=1)
+        assert await s.rounds(2) == GarbageRoundCounts(deleted=1)
         assert replicas(o) == Counter()
         assert rows(o) == {}
 
@@ -246,10 +246,10 @@ async def test_a_restarted_daemon_keeps_what_it_may_have_acknowledged_until_a_la
         await o.disks.stop(1)
         await o.disks.start(1)
         await introduced(o)
-        assert await s.round() == RoundTally(deleted=2, kept=1)
-        assert await s.round() == RoundTally(), "the daemon would refuse again under this horizon"
+        assert await s.round() == GarbageRoundCounts(deleted=2, kept=1)
+        assert await s.round() == GarbageRoundCounts(), "the daemon would refuse again under this horizon"
         await s.later()
-        assert await s.round() == RoundTally(deleted=1)
+        assert await s.round() == GarbageRoundCounts(deleted=1)
         assert replicas(o) == Counter()
 
 
@@ -274,9 +274,9 @@ async def test_a_failing_daemon_is_tried_once_per_round(tmp_path, monkeypatch, i
             else:
                 patched.setattr(o.disks.files[1], "rename", lambda source, _target: fail([source], erase=False))
             for times in (1, 2):
-                assert await s.round() == RoundTally(deleted=6 if times == 1 else 0, waiting=3)
+                assert await s.round() == GarbageRoundCounts(deleted=6 if times == 1 else 0, waiting=3)
                 assert len(tried) == times
-        assert await s.round() == RoundTally(deleted=3)
+        assert await s.round() == GarbageRoundCounts(deleted=3)
         assert replicas(o) == Counter()
 
 
@@ -295,9 +295,9 @@ async def test_an_abandoned_upload_is_aborted_and_a_younger_one_kept(tmp_path: P
         week_s = o.disks.config.timings.upload_abandoned_s
         assert week_s == 7 * 24 * 3600
         o.meta.state.now_ms += int(week_s * 1000) - 1
-        assert await s.round() == RoundTally()
+        assert await s.round() == GarbageRoundCounts()
         o.meta.state.now_ms += 1
-        assert await s.round() == RoundTally(uploads=1, references=1)
+        assert await s.round() == GarbageRoundCounts(uploads=1, references=1)
         await refusal("NoSuchUpload", o.part(old, 2, b"more"))
         await o.complete(young, part)
         await s.rounds()
@@ -317,7 +317,7 @@ async def test_an_upload_that_is_completed_in_time_is_not_aborted(tmp_path: Path
 
         o.meta.before = once(AbortUpload, complete)
         o.meta.state.now_ms += 8 * 24 * HOUR_MS
-        assert await s.round() == RoundTally()
+        assert await s.round() == GarbageRoundCounts()
         await s.rounds()
         await assert_whole(o, "a", data)
 
@@ -337,7 +337,7 @@ async def test_a_clock_that_is_ahead_aborts_no_young_upload(tmp_path, wall_ms, s
             state.now_ms = began_ms + age_ms + state_ms
             state.machine.apply(encode(Batch(state.now_ms, (), ClockReading(began_ms + age_ms + wall_ms, 30_000))))
             state.machine.flush()
-            assert await s.round() == RoundTally(uploads=aborted)
+            assert await s.round() == GarbageRoundCounts(uploads=aborted)
 
 
 # ---- stewards that were replaced, and members that do not respond
@@ -389,7 +389,7 @@ async def test_the_next_round_completes_an_interrupted_one(tmp_path: Path, kind:
         await s.round()
         assert replicas(o) == Counter()
         assert rows(o) == {}
-        assert await s.round() == RoundTally()
+        assert await s.round() == GarbageRoundCounts()
 
 
 async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Path, monkeypatch) -> None:
@@ -407,7 +407,7 @@ async def test_a_backup_holds_deleted_chunks_until_they_fill_a_disk(tmp_path: Pa
         await s.rounds()
         assert sorted(replicas(o).values()) == [3]
         monkeypatch.setattr(NodeState, "nearly_full", True)
-        assert await s.round() == RoundTally(deleted=3)
+        assert await s.round() == GarbageRoundCounts(deleted=3)
         assert "is nearly full" in o.meta.state.do(report).message
 
 

@@ -10,10 +10,10 @@ from msgspec.structs import replace
 from api.core.operations.lifecycle import scan
 from api.core.operations.lifecycle.rules import _CompiledRule
 from api.core.operations.lifecycle.scan import STEP_ROWS
-from api.operator.status.lifecycle import describe_lifecycle, lifecycle_facts
+from api.operator.status.lifecycle import describe_lifecycle, summarize_lifecycle_scans
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import run_workers
-from api.steward.garbage_round import RoundTally
+from api.steward.garbage_round import GarbageRoundCounts
 from api.steward.lifecycle import Expiration
 from cluster.errors import Unavailable
 from cluster.limits import Timings
@@ -160,7 +160,7 @@ async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backl
     site.rules(days(1))
     assert await site.work(2) == []
     site.at(2.5)
-    facts = lifecycle_facts(site.meta.state.ask(ListLifecycleScans(DAY_MS)), DAY_MS)
+    facts = summarize_lifecycle_scans(site.meta.state.ask(ListLifecycleScans(DAY_MS)), DAY_MS)
     assert (facts.buckets, facts.backlog, facts.backlog_s, facts.stalled_s, facts.expired) == (2, 1, 172_800, 43_200, 1)
     assert "no scan has advanced for 720 minutes" in describe_lifecycle(facts, 86_400)
 
@@ -222,6 +222,6 @@ async def test_the_age_of_abandoned_uploads_yields_to_a_rule(tmp_path):
         state.do(SetLifecycle("bucket", encoded(*rules)))
         for later, left in ((2, ["long/a", "other"]), (20, ["long/a"]), (10, [])):
             state.now_ms += later * DAY_MS
-            await stew.collector.run_round(stew.epoch, RoundTally())
+            await stew.collector.run_round(stew.epoch, GarbageRoundCounts())
             await Expiration(o.meta, Timings()).run_due_scans(stew.epoch)
             assert [upload.key for upload in state.ask(ListUploads("bucket")).uploads] == left

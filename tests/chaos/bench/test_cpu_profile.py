@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.bench.cpu_profile import compute_cause_shares, parse_report
+from chaos.bench.cpu_profile import compute_cpu_fractions_by_category, parse_report
 from cluster.errors import Refused
 
 KERNEL = " 20 ;[kernel.kallsyms] ;[k] memcpy_orig\n"
@@ -21,7 +21,8 @@ USER = """
 def test_a_sample_gets_its_cause_by_name_or_by_address():
     md5 = dict.fromkeys(parse_report("1;libcrypto.so.3;[.] 0x0000000000221a55"), "MD5")
     percent = {
-        cause: round(100 * share) for cause, share in compute_cause_shares(parse_report(KERNEL + USER), md5).items()
+        cause: round(100 * share)
+        for cause, share in compute_cpu_fractions_by_category(parse_report(KERNEL + USER), md5).items()
     }
     digests = {"MD5": 11, "SHA-256": 9, "BLAKE3": 8}
     assert percent == {"Python": 30, "kernel": 20, "TLS": 12, **digests, "copies": 7, "other": 3}
@@ -29,4 +30,4 @@ def test_a_sample_gets_its_cause_by_name_or_by_address():
 
 def test_a_profile_that_lacks_the_kernel_is_refused():
     with pytest.raises(Refused, match="as root"):
-        compute_cause_shares(parse_report(USER), {})
+        compute_cpu_fractions_by_category(parse_report(USER), {})

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.bench.stalls import CompletedWork, TimedRequest, summarize_latencies
+from chaos.bench.stalls import CompletedBackgroundWork, TimedRequest, summarize_latencies
 
 REQUESTS = [
     TimedRequest("PUT", 0, 9),
@@ -18,7 +18,7 @@ REQUESTS = [
 
 
 def test_requests_that_overlap_the_work_count_with_their_whole_latency() -> None:
-    stall = summarize_latencies("work", REQUESTS, CompletedWork(10, 16, 1, "thing"), 0.5)
+    stall = summarize_latencies("work", REQUESTS, CompletedBackgroundWork(10, 16, 1, "thing"), 0.5)
     assert (stall.figure.operations, stall.slowest_ms, stall.gap_ms) == (3, 5000, 4000)
     assert (stall.put_p99_ms, stall.get_p99_ms, stall.work_s, stall.disk_ms) == (1000, 5000, 6, 500)
 
@@ -26,7 +26,7 @@ def test_requests_that_overlap_the_work_count_with_their_whole_latency() -> None
 @pytest.mark.parametrize(("began", "ended"), [(-1, 5), (10, 18), (20, 30)])
 def test_work_that_the_requests_do_not_cover_is_an_error(began: float, ended: float) -> None:
     with pytest.raises(RuntimeError, match="do not cover"):
-        summarize_latencies("work", REQUESTS, CompletedWork(began, ended, 1, "thing"), 0.5)
+        summarize_latencies("work", REQUESTS, CompletedBackgroundWork(began, ended, 1, "thing"), 0.5)
 
 
 @pytest.mark.probe

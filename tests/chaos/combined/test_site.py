@@ -35,7 +35,7 @@ async def test_enough_processes_stay_without_a_fault_to_serve(autojump_clock: tr
             "chunk-3",
             "chunk-4",
         ]
-        with found.reserving(["chunk-2"]):
+        with found.shielding_from_faults(["chunk-2"]):
             assert not any(name.startswith("chunk") for name in found.fault_candidates())
         await trio.sleep(2)
     assert len(found.fault_candidates()) == 16

@@ -1,6 +1,6 @@
 """The length of a run, and which rounds count as faults."""
 
-from chaos.faults.harness import FaultSkipped, RunLength, inject_until_hit
+from chaos.faults.harness import FaultSkipped, RunLength, repeat_fault_until_effective
 from chaos.load import run_log
 
 
@@ -23,8 +23,8 @@ async def test_a_missed_fault_is_repeated_and_a_skipped_one_is_not_counted() -> 
     async def skip(_number: int) -> float | None:
         raise FaultSkipped
 
-    assert await inject_until_hit(hit_at_second_attempt, 0, run) == (7.0, True)
+    assert await repeat_fault_until_effective(hit_at_second_attempt, 0, run) == (7.0, True)
     assert run.counts == {"missed": 1}
-    _, fault = await inject_until_hit(skip, 1, run)
+    _, fault = await repeat_fault_until_effective(skip, 1, run)
     assert not fault
     assert run.counts == {"missed": 1}

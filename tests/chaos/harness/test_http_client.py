@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 SIZE = 3_000_000
@@ -25,7 +25,7 @@ async def responding(*responses: bytes) -> AsyncIterator[Connection]:
                 await stream.receive_some()
                 await stream.send_all(response)
 
-    connection = Connection(Access(f"http://127.0.0.1:{listener.socket.getsockname()[1]}", "key", "secret"))
+    connection = Connection(ConnectionSettings(f"http://127.0.0.1:{listener.socket.getsockname()[1]}", "key", "secret"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(serve)
         yield connection

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import ConnectionFailed, RequestNotSent, Response
 from chaos.load import bank as bank_module
 from chaos.load.bank import BUCKET, BankWorkload
@@ -126,7 +126,7 @@ async def checked(monkeypatch, defect, seconds):
     store = Store(defect)
     monkeypatch.setattr(bank_module, "Connection", lambda *_, **__: store)
     monkeypatch.setattr(bank_module, "SNAPSHOTS_KEPT", 4)
-    bank = BankWorkload([Access("http://store", "key", "secret")], 1, WriteTimeline())
+    bank = BankWorkload([ConnectionSettings("http://store", "key", "secret")], 1, WriteTimeline())
     await bank.create_accounts()
     with trio.move_on_after(seconds):
         await bank.run(4)

@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import pytest
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.combined import violation_report
 from chaos.harness.http_client import Response
 from chaos.load import dialects
@@ -120,7 +120,7 @@ class Store:
 async def load_on(store: Store, monkeypatch: pytest.MonkeyPatch) -> ClientLoad:
     """Run the load for some (virtual) time, and read all keys."""
     monkeypatch.setattr(dialects, "Connection", lambda _access: store)
-    access = Access("http://127.0.0.1:1", "a", "s")
+    access = ConnectionSettings("http://127.0.0.1:1", "a", "s")
     load = ClientLoad(access, access, clients=8, keys=12, seed=3, large=False, mix=FULL_MIX)
     with trio.move_on_after(20):
         await load.run()

@@ -1,13 +1,13 @@
 """Lost writes: the last acknowledged write of a key is no longer read."""
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.load.history import ABSENT, Operation
 from chaos.load.load import ClientLoad
 from chaos.load.verdict import count_lost_writes, find_violations
 
 
 def load_with(*operations: Operation) -> ClientLoad:
-    load = ClientLoad(Access("http://127.0.0.1:1", "a", "s"), clients=1, keys=1, seed=1)
+    load = ClientLoad(ConnectionSettings("http://127.0.0.1:1", "a", "s"), clients=1, keys=1, seed=1)
     load.history.operations["k"] = list(operations)
     return load
 

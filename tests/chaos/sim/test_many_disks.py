@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from api.steward.process import run_maintenance_workers
 from chaos.__main__ import main
-from chaos.sim.many_disks import SCHEME, Site, run_on_simulated_site
+from chaos.sim.many_disks import SCHEME, ManyDisksCluster, run_on_simulated_cluster
 from chunkd.protocol.failure_detector import DOWN_S, SUSPECT_S
 from chunkd.protocol.poll_schedule import POLLS_MAX
 from cluster.placement import rank_disks
@@ -33,7 +33,7 @@ def state_of(nodes, name):
 
 
 def test_each_daemon_has_its_turn_and_counts_as_up_meanwhile():
-    async def play(site: Site):
+    async def play(site: ManyDisksCluster):
         async with site.start_process("api") as (_, nodes, _):
             for daemon in site.daemons.values():
                 daemon.disk.replicas[b"chunk"] = True
@@ -43,11 +43,11 @@ def test_each_daemon_has_its_turn_and_counts_as_up_meanwhile():
                 await trio.sleep(0.7)
                 assert {(state.liveness, state.silent) for state in nodes.status()} == {("up", False)}
 
-    run_on_simulated_site(DISKS, play)
+    run_on_simulated_cluster(DISKS, play)
 
 
 def test_the_status_gets_the_present_state_of_all_daemons_even_if_one_hangs():
-    async def play(site: Site):
+    async def play(site: ManyDisksCluster):
         async with site.start_process("api") as (_, nodes, _):
             for daemon in site.daemons.values():
                 daemon.disk.replicas[b"chunk"] = True
@@ -61,11 +61,11 @@ def test_the_status_gets_the_present_state_of_all_daemons_even_if_one_hangs():
             await trio.sleep(SUSPECT_S)
             assert [state.name for state in nodes.status() if state.liveness != "up"] == [hung]
 
-    run_on_simulated_site(DISKS, play)
+    run_on_simulated_cluster(DISKS, play)
 
 
 def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
-    async def play(site: Site):
+    async def play(site: ManyDisksCluster):
         async with site.start_process("api") as (_, nodes, _):
             for name in ("node1", "node30", "node60"):
                 daemon = site.daemons[name]
@@ -78,12 +78,12 @@ def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
                 await trio.sleep(1.5)
                 assert state_of(nodes, name).status.state == "failed"
 
-    run_on_simulated_site(DISKS, play)
+    run_on_simulated_cluster(DISKS, play)
 
 
 @pytest.mark.exhaustive
 def test_a_process_learns_from_the_steward_that_a_daemon_hangs(monkeypatch):
-    async def play(site: Site):
+    async def play(site: ManyDisksCluster):
         async with (
             site.start_process("api") as (_, nodes, _),
             site.start_process("steward") as (meta, watched, nursery),
@@ -95,11 +95,11 @@ def test_a_process_learns_from_the_steward_that_a_daemon_hangs(monkeypatch):
             await trio.sleep(DOWN_S + SUSPECT_S + 4)
             assert [state.name for state in nodes.status() if state.liveness != "up"] == ["node7"]
 
-    run_on_simulated_site(DISKS, play)
+    run_on_simulated_cluster(DISKS, play)
 
 
 def test_the_best_disks_for_a_chunk_begin_the_order_of_all_that_are_up():
-    async def play(site: Site):
+    async def play(site: ManyDisksCluster):
         async with site.start_process("api") as (meta, nodes, _):
             site.daemons["node3"].stop()
             await meta.commit(
@@ -117,4 +117,4 @@ def test_the_best_disks_for_a_chunk_begin_the_order_of_all_that_are_up():
                 site.daemons[nodes.node(disk_id).name].stop()
             assert nodes.too_few_disks_error(space, SCHEME) is None
 
-    run_on_simulated_site(DISKS, play)
+    run_on_simulated_cluster(DISKS, play)

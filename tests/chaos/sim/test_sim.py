@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import campaign
-from chaos.sim.campaign import Tally, run, sum_tallies
+from chaos.sim.campaign import SeedBatchResults, run, sum_batch_results
 from chaos.sim.cluster import environment
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import FAULTS_S, simulate
@@ -139,8 +139,8 @@ def test_parallel_jobs_stop_after_the_given_minutes_and_their_tally_can_be_summe
     options = ["--seeds", "0-1000000", "--minutes", "0.0001", "--seconds", "1", "--jobs", "2", "--tally", str(tallies)]
     assert CliRunner().invoke(main, ["sim", *options]).exit_code == 0
     summed = CliRunner().invoke(main, ["sim", "--sum", "--tally", str(tallies), "--json"])
-    assert msgspec.json.decode(summed.output, type=Tally) == campaign.sum_tally_file(tallies)
-    assert campaign.sum_tally_file(tallies).seeds == 2
+    assert msgspec.json.decode(summed.output, type=SeedBatchResults) == campaign.sum_results_file(tallies)
+    assert campaign.sum_results_file(tallies).seeds == 2
 
 
 @pytest.mark.slow
@@ -148,9 +148,9 @@ def test_tallies_are_summed(tmp_path: Path) -> None:
     tally = run(range(3), until=float("inf"), seconds=1.0, echo=pytest.fail)
     assert (tally.first_seed, tally.last_seed, tally.seeds, tally.broken) == (0, 2, 3, {})
     file = tmp_path / "tallies"
-    file.write_bytes(2 * campaign.encode_tally(tally))
-    twice: Tally = campaign.sum_tally_file(file)
-    assert twice == sum_tallies([tally, tally])
+    file.write_bytes(2 * campaign.encode_batch_results(tally))
+    twice: SeedBatchResults = campaign.sum_results_file(file)
+    assert twice == sum_batch_results([tally, tally])
     assert twice.seeds == 6
     assert twice.counts["reads"] == 2 * tally.counts["reads"]
     assert "6 seeds (0 to 2)" in campaign.format_report(twice)

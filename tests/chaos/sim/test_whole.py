@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import line_coverage
-from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, REST, THREE_HOSTS, Request, simulate
+from chaos.sim.simulate_whole import CHOICES, FOUR_DRIVES, ONE_FOLDER, REST, THREE_HOSTS, SeedRequest, simulate
 from tests.parts import SIM_SEED
 from tests.polling import block_until
 
@@ -26,7 +26,7 @@ def test_the_simulated_machine_keeps_its_rules(tmp_path):
 
 @pytest.mark.slow
 def test_a_server_survives_power_cuts_and_a_seed_repeats_exactly():
-    request = Request(1000, seconds=4, choices=(ONE_FOLDER, "power-cut"))
+    request = SeedRequest(1000, seconds=4, choices=(ONE_FOLDER, "power-cut"))
     (_, first), (_, again) = simulate([request, request])
     assert not first.broken, first.describe(request)
     assert first.counts["fault: power cut"]
@@ -36,7 +36,7 @@ def test_a_server_survives_power_cuts_and_a_seed_repeats_exactly():
 
 @pytest.mark.slow
 def test_three_hosts_survive_the_loss_of_all_power():
-    request = Request(1001, seconds=3, choices=(THREE_HOSTS, "blackout"))
+    request = SeedRequest(1001, seconds=3, choices=(THREE_HOSTS, "blackout"))
     ((_, result),) = simulate([request])
     assert not result.broken, result.describe(request)
     assert result.counts["fault: power cut of all hosts"]
@@ -44,7 +44,7 @@ def test_three_hosts_survive_the_loss_of_all_power():
 
 @pytest.mark.long
 def test_a_host_is_rebuilt_although_its_steward_had_a_long_lease():
-    request = Request(1001, seconds=1, choices=(REST,))
+    request = SeedRequest(1001, seconds=1, choices=(REST,))
     ((_, result),) = simulate([request])
     assert not result.broken, result.describe(request)
     assert result.counts["fault: loss at rest"]
@@ -55,14 +55,14 @@ def test_a_host_is_rebuilt_although_its_steward_had_a_long_lease():
 @pytest.mark.sample(every=7, rest="soak")
 @pytest.mark.parametrize("number", range(3, 24))
 def test_a_fresh_seed_passes(number):
-    ((request, result),) = simulate([Request(int(os.environ[SIM_SEED]) + number)])
+    ((request, result),) = simulate([SeedRequest(int(os.environ[SIM_SEED]) + number)])
     assert not result.broken, result.describe(request)
 
 
 @pytest.mark.exhaustive
 @pytest.mark.seeded
 def test_fresh_seeds_of_all_layouts_pass_and_repeat_in_another_process():
-    requests = [Request(int(os.environ[SIM_SEED]) + number) for number in range(3)]
+    requests = [SeedRequest(int(os.environ[SIM_SEED]) + number) for number in range(3)]
     first, again = dict(simulate(requests)), dict(simulate(reversed(requests)))
     for request, result in first.items():
         assert not result.broken, result.describe(request)
@@ -71,13 +71,13 @@ def test_fresh_seeds_of_all_layouts_pass_and_repeat_in_another_process():
 
 @pytest.mark.exhaustive
 def test_a_seed_with_an_extra_process_repeats_in_other_processes():
-    request = Request(1002, seconds=4, choices=(ONE_FOLDER, "busy"))
+    request = SeedRequest(1002, seconds=4, choices=(ONE_FOLDER, "busy"))
     assert len({result.digest for _ in range(4) for _, result in simulate([request])}) == 1
 
 
 @pytest.mark.exhaustive
 def test_the_rotation_of_a_key_sees_the_simulated_date(capfd):
-    ((request, result),) = simulate([Request(3, seconds=5, choices=(ONE_FOLDER, "rotated-key"), trace=True)])
+    ((request, result),) = simulate([SeedRequest(3, seconds=5, choices=(ONE_FOLDER, "rotated-key"), trace=True)])
     assert not result.broken, result.describe(request)
     assert "`trilith cluster-key remove` after 2026-01-0" in capfd.readouterr().err
 
@@ -138,14 +138,14 @@ def only_child(pid):
 
 
 def test_seeds_make_each_choice_in_each_of_its_layouts():
-    plans = [Request(seed).plan() for seed in range(600)]
+    plans = [SeedRequest(seed).plan() for seed in range(600)]
     made = {(name, plan.layout) for plan in plans for name in str(plan).split()}
     assert made == {(name, layout) for name, layouts in CHOICES.items() for layout in layouts}
 
 
 def test_given_choices_replace_those_of_the_seed():
-    assert str(Request(1, choices=("kill", "coded")).plan()) == f"{FOUR_DRIVES} kill coded"
-    assert Request(1, choices=(ONE_FOLDER,)).plan().faults
+    assert str(SeedRequest(1, choices=("kill", "coded")).plan()) == f"{FOUR_DRIVES} kill coded"
+    assert SeedRequest(1, choices=(ONE_FOLDER,)).plan().faults
 
 
 @pytest.mark.parametrize(

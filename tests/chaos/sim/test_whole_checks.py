@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import trio
 
 from chaos.combined.backups import BackupWorkload
-from chaos.sim.whole.kept_objects import KeptObjects
+from chaos.sim.whole.kept_objects import DurableObjectsClient
 from chunkd.store.contents import list_replicas
 from cluster.config import FILE_NAME
 from tests.chunkd.chunk_files import as_chunk, set_revision
@@ -23,7 +23,7 @@ def test_only_a_header_that_a_fault_has_hit_counts_as_corrupt_instead_of_missing
         request.addfinalizer(store.close)  # a closed pack has an index, which needs no headers
         set_revision(store, 1)
         assert store.put_many([as_chunk(body)], 1) == [None]
-    kept = KeptObjects(SimpleNamespace(seed=1, servers=[None], disks=lambda: disks))
+    kept = DurableObjectsClient(SimpleNamespace(seed=1, servers=[None], disks=lambda: disks))
     kept.bodies["/kept/1"], missing = body, ("/kept/1 is only in ['b', 'c']", "")
     assert kept.inspect_drives() == ("", "")
 

@@ -16,7 +16,7 @@ from chunkd.store.scrub import Scrub
 from cluster.errors import Unavailable
 from cluster.limits import GIB
 from cluster.mirror_folders import verified_disk_id
-from cluster.twin_files import twin_paths
+from cluster.twin_files import duplicate_file_paths
 from tests.chunkd.chunk_files import as_chunk, file_of, flip, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
 from tests.chunkd.modelled_disk import UnsyncedDisk
@@ -71,7 +71,9 @@ def test_damage_to_any_file_costs_only_the_content_that_it_hit(tmp_path, content
             assert (store.health.state, store.health.errors, store.capacity.bytes_max) == ("ok", errors, 50 * GIB)
             assert Scrub(store, store.verify_and_quarantine, folder, 1).done_ms == 0
         assert all(
-            one.read_bytes() == before[one] for name in ("format", "capacity") for one in twin_paths(folder / name)
+            one.read_bytes() == before[one]
+            for name in ("format", "capacity")
+            for one in duplicate_file_paths(folder / name)
         )
         shutil.rmtree(folder)
 
@@ -91,8 +93,8 @@ def test_what_an_earlier_release_writes_decides_and_gets_its_copy(tmp_path):
     (folder / "format").write_text(json.dumps(facts) + "\n")
     (folder / "capacity").write_text("1000\n")
     open_disk(tmp_path, UnsyncedDisk()).close()
-    assert [json.loads(one.read_bytes()) for one in twin_paths(folder / "format")] == [facts] * 2
-    assert [one.read_bytes().strip() for one in twin_paths(folder / "capacity")] == [b"1000"] * 2
+    assert [json.loads(one.read_bytes()) for one in duplicate_file_paths(folder / "format")] == [facts] * 2
+    assert [one.read_bytes().strip() for one in duplicate_file_paths(folder / "capacity")] == [b"1000"] * 2
 
 
 @pytest.mark.parametrize("offset", [0, 6, 20, 41, 45, 50, RECORD_HEADER_BYTES])

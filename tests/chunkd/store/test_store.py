@@ -12,7 +12,7 @@ from chunkd.store.layout import format_disk, read_format
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.keep_marks import clear_keep_marks, set_keep_mark
+from cluster.keep_marks import clear_no_erase_markers, set_no_erase_marker
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk
@@ -414,8 +414,8 @@ def test_a_disk_with_the_mark_of_a_newer_state_erases_nothing(tmp_path: Path) ->
     trashed, live = put(store, b"x"), put(store, b"y")
     store.delete([trashed], 10)
     store._trash._wall = lambda: 1e12
-    set_keep_mark(folder, cluster_id := read_format(folder).cluster_id, 1)
+    set_no_erase_marker(folder, cluster_id := read_format(folder).cluster_id, 1)
     assert (store.empty_trash(), store.delete([live], 10)) == (0, [False])
-    clear_keep_marks(folder, cluster_id)
+    clear_no_erase_markers(folder, cluster_id)
     assert (store.empty_trash(), store.delete([live], 10)) == (1, [True])
     store.close()

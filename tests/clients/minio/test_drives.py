@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from api.client.s3 import S3Client
-from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
+from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from cluster.errors import Refused
@@ -70,5 +70,5 @@ def test_an_upgraded_minio_with_earlier_formats_and_then_a_stale_drive(tmp_path)
         versions = [[*which, shown_version(client, *which)] for *which, _ in facts["versions"] if which[1] != "a-b"]
     for some in ([stale, *drives[1:]], [stale, *drives[2:]]):
         assert_readable(some, {"versions": versions})
-        found = survey_volume(Volume(some, VARIABLES))
+        found = scan_minio_drives(Volume(some, VARIABLES))
         assert (len(found.buckets), found.users) == (4, 6)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.inventory import Inventory
 from api.protocols.s3.formats.locks import BYPASS
@@ -92,9 +92,9 @@ def test_hidden_keys_are_found_or_named(keys_per_call, tmp_path, monkeypatch):
         for key in keys:
             put(old, f"/box/{key}")
         old.must("DELETE", "/box/gone")
-        with S3Client(Access(old.url, *ROOT)) as client, Inventory(client, "box") as inventory:
+        with S3Client(ConnectionSettings(old.url, *ROOT)) as client, Inventory(client, "box") as inventory:
             assert ([key for key, _ in inventory], inventory.notes) == (sorted(keys), [])
         admin(old, "add-user", {"accessKey": "app"}, {"secretKey": ROOT[1], "status": "enabled"}, sealed=True)
         admin(old, "set-user-or-group-policy", {"policyName": "readwrite", "userOrGroup": "app", "isGroup": "false"})
-        with S3Client(Access(old.url, "app", ROOT[1])) as client, Inventory(client, "box") as inventory:
+        with S3Client(ConnectionSettings(old.url, "app", ROOT[1])) as client, Inventory(client, "box") as inventory:
             assert (inventory.hides_versions, "admin:InspectData" in inventory.notes[0]) == (True, True)

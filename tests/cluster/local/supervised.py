@@ -7,7 +7,7 @@ import trio
 
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig
 from cluster.limits import Timings
-from cluster.local.supervisor import Child, Supervisor
+from cluster.local.supervisor import SupervisedNode, Supervisor
 
 PORTS = {"api-1": ("127.0.0.1:9000", "0.0.0.0:9001")}
 TIMINGS = Timings(restart_backoff_min_s=0.01, restart_backoff_max_s=0.02, shutdown_s=30.0)
@@ -56,7 +56,7 @@ def supervisor(folder: Path, messages: Messages, run: str = "run", /, **commands
     return made
 
 
-def role(child: Child) -> str:
+def role(child: SupervisedNode) -> str:
     return child.name.partition("-")[0]
 
 

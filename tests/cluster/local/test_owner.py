@@ -9,7 +9,7 @@ import pytest
 
 from cluster.errors import Refused
 from cluster.local import sudo
-from cluster.local.owner import act_as_owner, owner_of, refuse_root_owned_files
+from cluster.local.owner import act_as_owner, cluster_owner_stat, refuse_root_owned_files
 from tests.folders import DISK, short_folder
 
 pytestmark = [
@@ -49,10 +49,10 @@ def in_fork(check):
 
 def test_the_files_of_the_cluster_decide_and_not_the_volume(cluster):
     os.chown(cluster, OTHER, 0)
-    assert owner_of(cluster).st_uid == OWNER
+    assert cluster_owner_stat(cluster).st_uid == OWNER
     (cluster / "run").rename(cluster / "former")
     (cluster / "run").mkdir()  # as a `lost+found` under another name
-    assert owner_of(cluster).st_uid == OTHER
+    assert cluster_owner_stat(cluster).st_uid == OTHER
 
 
 def test_root_keeps_its_permissions_only_for_the_paths_that_it_names(cluster):

@@ -35,7 +35,7 @@ def trusting(folder: Path) -> ssl.SSLContext:
 
 
 def test_an_issued_certificate_is_valid_for_the_url_the_names_and_the_hosts(tmp_path: Path) -> None:
-    public.provide_certificate(
+    public.install_or_issue_certificate(
         tmp_path, PublicAccess("https://S3.example.com:9000", ("*.s3.example.com",)), ["10.0.0.1", "fd::1"]
     )
     for name in ("s3.example.com", "photos.s3.example.com", "10.0.0.1", "fd::1"):
@@ -78,10 +78,10 @@ def test_the_certificate_of_the_operator_replaces_the_ca(tmp_path: Path) -> None
     (tmp_path / "both.pem").write_bytes(key + certificate)
     (tmp_path / "other.key").write_bytes(make_self_signed_certificate("other")[1])
     folder = tmp_path / "tls"
-    public.provide_certificate(folder, PublicAccess("https://a"), [])
+    public.install_or_issue_certificate(folder, PublicAccess("https://a"), [])
     with pytest.raises(Refused, match="cannot be used"):
         public.install_certificate(folder, tmp_path / "both.pem", tmp_path / "other.key")
-    assert public.has_public_ca(folder)
+    assert public.has_own_client_facing_ca(folder)
     public.install_certificate(folder, tmp_path / "both.pem", tmp_path / "both.pem")
     assert (folder / CERTIFICATE).read_bytes() == certificate  # everybody may read this file
     assert public.read_public_files(folder).keys() == {CERTIFICATE, KEY}
@@ -109,7 +109,7 @@ def test_the_ca_cannot_certify_other_sites(tmp_path, first, name):
 
 @pytest.mark.parametrize(("host", "later"), [("a.dc.example.org", "b.dc.example.org"), ("2001:db8::1", "2001:db8::2")])
 def test_the_neighbours_of_the_first_host_can_join(tmp_path, host, later):
-    public.provide_certificate(tmp_path, PublicAccess("https://s3.example.com"), [host])
+    public.install_or_issue_certificate(tmp_path, PublicAccess("https://s3.example.com"), [host])
     assert public.add_certificate_names(tmp_path, [later, "*.s3.example.com"]) == []
     handshake(trusting(tmp_path), serving(tmp_path), later)
 
@@ -127,7 +127,7 @@ def test_a_certificate_renews_itself_and_keeps_its_pin_and_ca(tmp_path, monkeypa
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=days))
         public.add_certificate_names(tmp_path, ["s3.example.com"])
     client, pin, before = trusting(tmp_path), public.key_pin(tmp_path), (tmp_path / CERTIFICATE).read_bytes()
-    public.extend_validity_if_due(tmp_path)
+    public.renew_certificate_if_due(tmp_path)
     after = x509.load_pem_x509_certificate(pem := (tmp_path / CERTIFICATE).read_bytes())
     assert (pem != before, public.key_pin(tmp_path)) == (is_due, pin)
     assert timedelta(days=190) < after.not_valid_after_utc - after.not_valid_before_utc < timedelta(days=397)

@@ -118,7 +118,7 @@ async def test_a_killed_process_is_restarted_with_backoff(tmp_path: Path) -> Non
             "meta-1 was killed by SIGKILL; restarting it in 0.0 s",
         ]
         assert made.children[0].restarts >= 2
-        assert made.stopped_names == frozenset()
+        assert made.stopped_node_names == frozenset()
 
 
 @pytest.mark.probe
@@ -151,7 +151,7 @@ async def test_some_exit_codes_are_reported_and_not_followed_by_a_restart(tmp_pa
         text = await messages.next()
         assert text.startswith(f"chunk-1 exited with code {code}")
         assert "is not restarted: the disk is gone; see " in text
-        assert made.stopped_names == {"chunk-1"}
+        assert made.stopped_node_names == {"chunk-1"}
         assert made.children[1].given_up == code
     assert made.children[1].restarts == 0
 
@@ -168,7 +168,7 @@ async def test_a_process_that_stays_down_is_started_on_request(tmp_path: Path, f
         async with made.running():
             assert "is not restarted" in await messages.next()
             assert request_start(run, "chunk-1")
-            await until(lambda: (tmp_path / "second").exists() and not made.stopped_names)
+            await until(lambda: (tmp_path / "second").exists() and not made.stopped_node_names)
             assert not list(run.glob("*.start"))
 
 
@@ -191,7 +191,7 @@ async def test_a_start_request_is_fulfilled_once_the_process_is_ready(tmp_path: 
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
             assert "exited with code 78 (CONFIG) and is not restarted" in await messages.next()
             assert not child.start_requested.is_set()
-            assert made.stopped_names == {"chunk-1"}
+            assert made.stopped_node_names == {"chunk-1"}
     assert (tmp_path / "lives").read_text() == "life\n"
 
 
@@ -341,7 +341,7 @@ async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Pat
                 assert (run / "meta-1.stopped").exists()
                 assert not (run / "meta-1.ready").exists()
                 assert read_pid(run / "meta-1.pid") is None
-                assert made.stopped_names == {"meta-1"}
+                assert made.stopped_node_names == {"meta-1"}
                 request_start(run, "meta-1")
             await until((run / "meta-1.ready").exists)
             request_stop(run, "meta-1")  # ends with the others, although it waits

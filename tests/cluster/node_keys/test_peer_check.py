@@ -91,7 +91,7 @@ async def three_hosts(root):
     nodes = Node(root, "a", "api-1"), Node(root, "b", "chunk-2", "chunkd"), Node(root, "c", "meta-3", "metaraft")
     registry = added(Registry(CLUSTER, enforced=True), nodes[0], *nodes)
     for node in nodes:
-        await node.check.adopt(registry)
+        await node.check.adopt_registry(registry)
     return registry, *nodes
 
 
@@ -103,7 +103,7 @@ async def test_s31_a_certificate_of_the_ca_does_not_count_without_a_registered_k
         assert await api.calls(daemon) == ""
         assert await minted.calls(daemon) == "LockedOut"
         assert await api.calls(minted) == "LockedOut"
-        assert minted.check.current().revision == 0
+        assert minted.check.current_registry().revision == 0
 
 
 async def test_s31_a_revoked_key_loses_its_open_connections_in_both_directions(tmp_path):
@@ -111,7 +111,7 @@ async def test_s31_a_revoked_key_loses_its_open_connections_in_both_directions(t
     async with daemon.serving(), member.serving():
         kept = await api.channel_to(daemon)
         inward, outward = await member.channel_to(daemon), await api.channel_to(member)
-        await api.check.adopt(removed(registry, api, member))  # the daemon gets it from the API process
+        await api.check.adopt_registry(removed(registry, api, member))  # the daemon gets it from the API process
         await until(lambda: not inward.connected and not outward.connected)
         assert await member.calls(daemon) == await api.calls(member) == "LockedOut"
         assert kept.connected
@@ -121,11 +121,11 @@ async def test_s31_a_revoked_key_loses_its_open_connections_in_both_directions(t
 async def test_a_process_knows_the_registry_from_its_start_and_follows_other_processes(tmp_path):
     registry, api, _, member = await three_hosts(tmp_path)
     restarted = PeerCheck(api.folder, CLUSTER)
-    assert restarted.current() == registry
-    await api.check.adopt(removed(registry, api, member))
-    assert not restarted.current().admits(member.key)
-    await PeerCheck(api.folder, CLUSTER).adopt(registry)
-    assert PeerCheck(api.folder, CLUSTER).current().revision == registry.revision + 1
+    assert restarted.current_registry() == registry
+    await api.check.adopt_registry(removed(registry, api, member))
+    assert not restarted.current_registry().admits(member.key)
+    await PeerCheck(api.folder, CLUSTER).adopt_registry(registry)
+    assert PeerCheck(api.folder, CLUSTER).current_registry().revision == registry.revision + 1
 
 
 @pytest.mark.parametrize("returning_dials", [True, False])
@@ -133,10 +133,10 @@ async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tm
     registry, api, _, member = await three_hosts(tmp_path)
     fourth, fifth = Node(tmp_path, "d", "api-4"), Node(tmp_path, "e", "api-5")
     registry = removed(removed(added(added(registry, api, fourth), fourth, fifth), fifth, api), fifth, fourth)
-    await fifth.check.adopt(registry)
+    await fifth.check.adopt_registry(registry)
     async with member.serving(), fifth.serving():
         assert await (member.calls(fifth) if returning_dials else fifth.calls(member)) == ""
-        assert member.check.current() == registry
+        assert member.check.current_registry() == registry
         assert await api.calls(member) == "LockedOut"
 
 
@@ -144,7 +144,7 @@ async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tm
 async def test_s31_a_revoked_host_cannot_sponsor_keys_or_offer_a_registry(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     present = removed(registry, api, member)
-    await daemon.check.adopt(present)
+    await daemon.check.adopt_registry(present)
     minted = Node(tmp_path, "other", "api-9")
     own = added(replace(registry, revision=100), member, minted)
     claimed = replace(own.entries[-1], sponsor=api.key.public)
@@ -156,25 +156,26 @@ async def test_s31_a_revoked_host_cannot_sponsor_keys_or_offer_a_registry(tmp_pa
             replace(own, revision=300, sponsor=api.key.public),
         ):
             for node in (member, minted):
-                await node.check.adopt(offered)
+                await node.check.adopt_registry(offered)
                 assert await node.calls(daemon) != ""
-    assert daemon.check.current() == present
+    assert daemon.check.current_registry() == present
     assert daemon.service.peers == []
 
 
 async def test_s31_a_host_that_missed_a_revocation_does_not_pass_the_revoked_hosts_register_on(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
     present = removed(registry, api, member)
-    await daemon.check.adopt(present)
+    await daemon.check.adopt_registry(present)
     forged = added(replace(registry, revision=100), member, Node(tmp_path, "other", "api-9"))
-    await member.check.adopt(forged)
+    await member.check.adopt_registry(forged)
     async with api.serving(), daemon.serving():
         assert await member.calls(api) == await api.calls(daemon) == ""
-        assert (api.check.current(), daemon.check.current()) == (forged, present)
+        assert (api.check.current_registry(), daemon.check.current_registry()) == (forged, present)
         sibling = PeerCheck(api.folder, CLUSTER)
-        await until(lambda: sibling.current() == forged)  # a thread stores it, while additional connections are served
-        await api.check.adopt(present, forged=forged)
-        assert sibling.current() == present
+        # A thread stores it, while additional connections are served.
+        await until(lambda: sibling.current_registry() == forged)
+        await api.check.adopt_registry(present, forged=forged)
+        assert sibling.current_registry() == present
 
 
 async def test_a_forged_registry_is_replaced_also_if_its_file_was_read_while_it_was_stored(tmp_path, monkeypatch):
@@ -184,25 +185,25 @@ async def test_a_forged_registry_is_replaced_also_if_its_file_was_read_while_it_
 
     def store_and_read(*registers):
         store(*registers)
-        trio.from_thread.run_sync(api.check.current)  # as a new connection does
+        trio.from_thread.run_sync(api.check.current_registry)  # as a new connection does
 
     monkeypatch.setattr(api.check, "_write_file", store_and_read)
-    await api.check.adopt(forged)
-    await PeerCheck(api.folder, CLUSTER).adopt(present, forged=forged)
-    assert api.check.current() == present
+    await api.check.adopt_registry(forged)
+    await PeerCheck(api.folder, CLUSTER).adopt_registry(present, forged=forged)
+    assert api.check.current_registry() == present
 
 
 async def test_nobody_takes_a_registry_that_a_chunk_daemon_has_signed(tmp_path):
     registry, api, daemon, member = await three_hosts(tmp_path)
-    await daemon.check.adopt(removed(registry, daemon, member))
+    await daemon.check.adopt_registry(removed(registry, daemon, member))
     async with daemon.serving():
         assert await api.calls(daemon) == ""
-    assert api.check.current() == registry
+    assert api.check.current_registry() == registry
 
 
 async def test_a_registry_that_is_not_enforced_refuses_only_revoked_keys(tmp_path):
     api, gone, unknown = (Node(tmp_path, host, f"api-{host}") for host in "abc")
-    await api.check.adopt(removed(added(Registry(CLUSTER), api, api, gone), api, gone))
+    await api.check.adopt_registry(removed(added(Registry(CLUSTER), api, api, gone), api, gone))
     async with api.serving():
         assert (await unknown.calls(api), await gone.calls(api)) == ("", "LockedOut")
 
@@ -220,12 +221,12 @@ async def test_processes_of_one_folder_accept_each_other_before_their_keys_are_r
 
 async def test_a_corrupt_file_admits_nobody_and_that_of_another_cluster_is_ignored(tmp_path):
     registry, api, daemon, _ = await three_hosts(tmp_path)
-    assert PeerCheck(api.folder, "restored").current() == Registry("restored")
+    assert PeerCheck(api.folder, "restored").current_registry() == Registry("restored")
     (api.folder / FILE_NAME).write_bytes(b"\xc1")
     restarted = PeerCheck(api.folder, CLUSTER)
-    assert not restarted.current().admits(daemon.key)
-    await restarted.adopt(registry)
-    assert PeerCheck(api.folder, CLUSTER).current() == registry
+    assert not restarted.current_registry().admits(daemon.key)
+    await restarted.adopt_registry(registry)
+    assert PeerCheck(api.folder, CLUSTER).current_registry() == registry
 
 
 async def four_hosts(root):
@@ -237,7 +238,7 @@ async def four_hosts(root):
         registry = with_keys_added(registry, node.host, [recipient], nodes[0].sponsor)
     registry = added(registry, nodes[0], *nodes)
     for node in nodes:
-        await node.check.adopt(registry)
+        await node.check.adopt_registry(registry)
     return registry, *nodes
 
 
@@ -245,7 +246,7 @@ async def test_a_starting_process_learns_of_a_removal_before_it_serves(tmp_path,
     monkeypatch.setattr(catch_up, "MEMBER", "test")
     monkeypatch.setattr(catch_up, "CATCH_UP_S", TIMEOUT_S)
     registry, staying, gone, returning, _ = await four_hosts(tmp_path)
-    await staying.check.adopt(removed(registry, staying, gone))
+    await staying.check.adopt_registry(removed(registry, staying, gone))
     async with staying.serving(), gone.serving():
         members = [SimpleNamespace(name=one.name, dial=str(one.address)) for one in (gone, staying)]
         await catch_up.catch_up_key_registry(SimpleNamespace(member=members, base=""), returning.me)
@@ -258,7 +259,7 @@ async def test_a_starting_process_learns_of_a_removal_before_it_serves(tmp_path,
 async def test_a_host_that_reaches_no_member_waits_for_a_third_host(tmp_path, was_removed, code):
     registry, third, doubted, member, daemon = await four_hosts(tmp_path)
     if was_removed:
-        await third.check.adopt(removed(registry, third, doubted))
+        await third.check.adopt_registry(removed(registry, third, doubted))
     assert all(one.check.mark_possibly_stale(3) for one in (member, daemon))
     async with daemon.serving(), member.serving():
         assert await doubted.calls(daemon) == "NotConnected"

@@ -11,9 +11,9 @@ from cluster.node_keys.registry import (
     NodeKey,
     Registry,
     RegistrySigner,
+    with_host_keys_replaced,
     with_hosts_revoked,
     with_keys_added,
-    with_keys_in_use,
 )
 
 SPONSOR = RegistrySigner(make_key_pair()[0])
@@ -35,18 +35,18 @@ FIRST = committed(with_keys_added(Registry("c", enforced=True), "h1", [DISK, API
 @pytest.mark.parametrize("host", ["h1", ""])
 def test_a_previous_key_counts_until_its_host_uses_the_renewed_one(host):
     both = committed(with_keys_added(FIRST, host, [RENEWED], SPONSOR))
-    assert with_keys_in_use(both, "h1", [DISK, API, OWN], SPONSOR) == both
-    after = with_keys_in_use(both, "h1", [RENEWED, API, OWN], SPONSOR)
+    assert with_host_keys_replaced(both, "h1", [DISK, API, OWN], SPONSOR) == both
+    after = with_host_keys_replaced(both, "h1", [RENEWED, API, OWN], SPONSOR)
     assert hosts(after) == {RENEWED: "h1", API: "h1", OWN: "h1"}
-    assert with_keys_in_use(after, "h1", [DISK, API, OWN], SPONSOR) == after
+    assert with_host_keys_replaced(after, "h1", [DISK, API, OWN], SPONSOR) == after
 
 
 def test_a_host_does_not_revoke_the_key_that_another_host_has_for_the_same_name():
-    assert hosts(with_keys_in_use(FIRST, "h2", [RENEWED], SPONSOR)) == hosts(FIRST) | {RENEWED: "h2"}
+    assert hosts(with_host_keys_replaced(FIRST, "h2", [RENEWED], SPONSOR)) == hosts(FIRST) | {RENEWED: "h2"}
 
 
 def test_all_keys_of_a_host_follow_its_new_address():
-    assert {*hosts(with_keys_in_use(FIRST, "h9", [API, OWN], SPONSOR)).values()} == {"h9"}
+    assert {*hosts(with_host_keys_replaced(FIRST, "h9", [API, OWN], SPONSOR)).values()} == {"h9"}
 
 
 @pytest.mark.parametrize(("addresses", "disks"), [(["h1"], []), ([], ["chunk-1"])])
@@ -79,6 +79,6 @@ def test_a_member_that_has_moved_with_a_new_key_is_not_revoked_with_its_previous
         with_keys_added(with_keys_added(FIRST, "h1", [old], RegistrySigner(make_key_pair()[0])), "h2", [api], SPONSOR)
     )
     certified = committed(with_keys_added(before, "h1", [new], SPONSOR))  # on h2, while the member still runs on h1
-    moved = with_keys_in_use(certified, "h2", [new, api], SPONSOR)
+    moved = with_host_keys_replaced(certified, "h2", [new, api], SPONSOR)
     assert hosts(with_hosts_revoked(moved, ["h1"], [])) == {api: "h2", new: "h2"}
-    assert with_keys_in_use(before, "h2", [old, api], SPONSOR) == before  # a copied key stays that of both
+    assert with_host_keys_replaced(before, "h2", [old, api], SPONSOR) == before  # a copied key stays that of both

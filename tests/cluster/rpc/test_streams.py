@@ -67,7 +67,7 @@ async def test_an_incomplete_record_breaks_the_connection(autojump_clock: object
                 await trio.sleep(0.1)
                 inject(far, b"x")
 
-        near.limit_record_time(5)
+        near.set_tls_record_timeout(5)
         began = trio.current_time()
         nursery.start_soon(drip)
         with pytest.raises(trio.BrokenResourceError, match="the rest of a TLS record did not come within 5 s"):
@@ -89,7 +89,7 @@ async def test_many_records_may_take_longer_than_the_limit_of_one(
                 inject(far, data[place : place + 5000])
 
         if within_s < inf:
-            near.limit_record_time(within_s)
+            near.set_tls_record_timeout(within_s)
         nursery.start_soon(slowly)
         size = 0
         while size < 3 * 16384:
@@ -121,7 +121,7 @@ async def test_a_reader_that_gathers_packets_sees_the_progress_of_a_slow_link() 
 @pytest.mark.parametrize("begun", [0, 2, 9])
 async def test_silence_is_a_fault_only_within_a_record(size, begun, autojump_clock):
     async with connected_pair() as (near, far):
-        near.limit_record_time(5)
+        near.set_tls_record_timeout(5)
         inject(far, await record_of(near, far, bytes(size)) + (await record_of(near, far, b"next"))[:begun])
         assert await near.receive() == bytes(size)
         with pytest.raises(trio.BrokenResourceError if begun else trio.TooSlowError), trio.fail_after(60):

@@ -12,7 +12,7 @@ from metaraft.direct.notices import (
     decode_notice,
     encode_key_bitmap,
     encode_notice,
-    find_leader_current_for_key,
+    find_leader_with_all_writes_to_key,
     find_readable_local_member,
     key_to_bitmap,
 )
@@ -66,7 +66,7 @@ CASES = {
 @pytest.mark.parametrize("case", CASES)
 def test_a_leader_needs_a_majority_of_voters_in_its_term(case: str) -> None:
     notices, leader = CASES[case]
-    assert find_leader_current_for_key(notices, "k", not_before=9.0) == leader
+    assert find_leader_with_all_writes_to_key(notices, "k", not_before=9.0) == leader
 
 
 def test_a_notice_has_the_majority_of_the_membership_in_force() -> None:

@@ -231,7 +231,7 @@ async def test_a_reader_keeps_one_slot_so_that_no_read_takes_the_lock_of_all_rea
 
 
 async def test_a_database_that_outgrows_the_map_of_a_reader_is_opened_again(monkeypatch):
-    monkeypatch.setattr("metaraft.direct.reader._map_bytes", lambda _: 1)
+    monkeypatch.setattr("metaraft.direct.reader._memory_map_size", lambda _: 1)
     async with running() as world:
         await world.wait_direct()
         first = [*world.reader._members]

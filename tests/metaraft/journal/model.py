@@ -106,9 +106,9 @@ class JournalModel:
             raise
         self.synced = len(self.states) - 1
 
-    def write_idle_mark(self) -> None:
+    def write_sync_proof_record(self) -> None:
         """Write a mark, which proves that the last sync happened."""
-        self.journal.write_idle_mark()
+        self.journal.write_sync_proof_record()
         self.marked = self.synced
 
     def certain(self, found: State) -> bool:
@@ -124,9 +124,9 @@ def history(twin: JournalModel) -> None:
         twin.add(bytes([at]) * (90 + at))
     twin.sync()
     twin.add(b"")
-    twin.write_idle_mark()
+    twin.write_sync_proof_record()
     twin.sync()
-    twin.write_idle_mark()
+    twin.write_sync_proof_record()
     for at in range(5):
         twin.add(b"lost %d" % at * 9)
         twin.sync()
@@ -168,7 +168,7 @@ def history_with_resets(twin: JournalModel) -> None:
     twin.set_term(7, None)
     twin.add(b"of the same batch")
     twin.sync()
-    twin.write_idle_mark()
+    twin.write_sync_proof_record()
     twin.journal.compact(24)
     twin.reset(1 << 40, 7)
     twin.add(b"far away" * 90)

@@ -161,7 +161,7 @@ def test_a_flipped_bit_is_detected_unless_it_is_in_the_last_unmarked_batch(marke
     twin = JournalModel()
     short_history(twin)
     if marked:
-        twin.write_idle_mark()
+        twin.write_sync_proof_record()
     assert (twin.marked == twin.synced) == marked
     refused = 0
     for name, offset, disk in flipped(twin.disk):
@@ -191,7 +191,7 @@ def test_a_missing_segment_is_refused(lost: str) -> None:
 def test_a_truncated_segment_is_refused_or_loses_only_the_tail_of_the_newest_one(segment: int) -> None:
     twin = JournalModel()
     short_history(twin)
-    twin.write_idle_mark()
+    twin.write_sync_proof_record()
     twin.add(b"proves that the mark was synced")
     twin.sync()
     path = sorted(path for path in twin.disk.names_cached if path.suffix == ".segment")[segment]
@@ -245,7 +245,7 @@ def test_a_failed_disk_call_is_never_retried_and_loses_nothing_synced(failing: s
         count = len(twin.disk.calls)
         for call in (
             twin.journal.sync,
-            twin.journal.write_idle_mark,
+            twin.journal.write_sync_proof_record,
             lambda twin=twin: twin.journal.compact(3),
             lambda twin=twin: twin.journal.add(twin.journal.last_index + 1, 9, b""),
             lambda twin=twin: twin.journal.set_term(9, None),

@@ -175,18 +175,18 @@ def test_a_cut_keeps_entries_until_those_that_replace_them_are_synced(folder: Pa
 def test_a_mark_is_written_once_and_changes_no_state(folder: Path) -> None:
     journal = opened(folder)
     size = journal.bytes
-    journal.write_idle_mark()
+    journal.write_sync_proof_record()
     assert journal.bytes == size  # the opening left a mark
     filled(journal, 1)
     size = journal.bytes
-    journal.write_idle_mark()
+    journal.write_sync_proof_record()
     assert journal.bytes > size
     assert not journal.dirty
     size = journal.bytes
-    journal.write_idle_mark()
+    journal.write_sync_proof_record()
     assert journal.bytes == size
     journal.add(3, 1, b"")
-    journal.write_idle_mark()
+    journal.write_sync_proof_record()
     assert journal.dirty
     journal.close()
 
@@ -284,7 +284,7 @@ def test_offsets_over_four_gibibytes(folder: Path) -> None:
     filled(journal, 50)
     journal.truncate_from(40)
     filled(journal, 10)
-    assert journal._index.find_run(49)[0].position > 5 * GIB
+    assert journal._index.find_entry_run(49)[0].position > 5 * GIB
     assert journal.bytes > 5 * GIB
     assert [entry.data[:4] for entry in journal.entries(2, 50, 1 << 20)] == [n.to_bytes(4) for n in range(2, 50)]
     journal.close()
@@ -336,7 +336,7 @@ def test_concurrent_adding_reading_cutting_and_syncing(folder: Path) -> None:
             while not done.is_set():
                 journal.sync()
                 journal.compact(journal.last_index - 300)
-                journal.write_idle_mark()
+                journal.write_sync_proof_record()
         except BaseException as error:  # noqa: BLE001 - checked in the test's own thread
             errors.append(error)
 

@@ -59,8 +59,8 @@ class JournalAndModel(RuleBasedStateMachine):
         assert not self.twin.journal.dirty
 
     @rule()
-    def write_idle_mark(self) -> None:
-        self.twin.write_idle_mark()
+    def write_sync_proof_record(self) -> None:
+        self.twin.write_sync_proof_record()
 
     @rule(kept=st.integers(min_value=-2, max_value=20))
     def cut(self, kept: int) -> None:

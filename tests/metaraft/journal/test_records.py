@@ -94,12 +94,13 @@ def test_only_a_record_of_a_later_batch_proves_that_an_invalid_one_was_synced() 
     codec = HEADER.codec
     raw, positions = written(codec, 0, [400_000] * 9, batch=3)
     read = reader(raw)
-    assert codec.find_sync_proof(read, positions[6], len(raw)) is None  # the last batch proves nothing about itself
-    assert codec.find_sync_proof(read, positions[8], len(raw)) is None
-    proof = codec.find_sync_proof(read, positions[5], len(raw))
+    # The last batch proves nothing about itself.
+    assert codec.find_record_proving_sync(read, positions[6], len(raw)) is None
+    assert codec.find_record_proving_sync(read, positions[8], len(raw)) is None
+    proof = codec.find_record_proving_sync(read, positions[5], len(raw))
     assert proof is not None
     assert proof.synced == positions[6]
-    assert codec.find_sync_proof(reader(raw[: positions[6]]), positions[4], positions[6]) is None
+    assert codec.find_record_proving_sync(reader(raw[: positions[6]]), positions[4], positions[6]) is None
 
 
 def test_records_inside_an_entrys_data_prove_nothing() -> None:
@@ -107,7 +108,7 @@ def test_records_inside_an_entrys_data_prove_nothing() -> None:
     other = SegmentHeader("a-cluster", 3, "ab" * 16, 7, 2**40, 2**41, b"a guess!").codec
     forged = b"".join(other.encode(RecordKind.MARK, at, at, 0, 0) for at in range(40, 40_000, RECORD_BYTES))
     raw = codec.encode(RecordKind.ENTRY, 0, 0, 1, 1, forged) + forged
-    assert codec.find_sync_proof(reader(raw), 0, len(raw)) is None
+    assert codec.find_record_proving_sync(reader(raw), 0, len(raw)) is None
 
 
 def test_a_header_is_read_as_written_and_any_flipped_bit_is_detected() -> None:

@@ -16,8 +16,8 @@ from cluster.local.sections import write_members
 from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.members.resize import (
     commit_member_address,
+    next_learner_promotion,
     next_member_name,
-    next_promotion,
     promote_joining_members,
     remove_slot,
 )
@@ -188,5 +188,5 @@ def test_joining_members_are_promoted_towards_an_odd_number(voters: int, lags: l
     lacking = dict(enumerate(lags, voters + 1))
     joining = dict.fromkeys(lacking, replace(voter, voter=False, joining=True))
     membership = Membership(dict.fromkeys(range(1, voters + 1), voter) | joining)
-    found = next_promotion(membership, {slot: lag for slot, lag in lacking.items() if lag is not None})
+    found = next_learner_promotion(membership, {slot: lag for slot, lag in lacking.items() if lag is not None})
     assert (found and found.slot) == promoted

@@ -13,7 +13,7 @@ from metaraft.mirror import drive, keeper, verification, writer
 from tests.metaraft.metadata import disk_id
 
 WRITE_AT = drive.write_durably_at
-COPY_BASE = keeper.MirrorKeeper._copy_base
+COPY_BASE = keeper.MirrorKeeper._copy_database_to_mirror
 
 
 def add_disk(config, number, cluster_id=None, folder=""):
@@ -44,14 +44,14 @@ class Drives:
         for module in (drive, keeper):
             patch.setattr(module, "device_id_of", lambda folder: folder.name if "chunk" in folder.name else "system")
         patch.setattr(writer, "write_durably_at", self._write_at)
-        patch.setattr(keeper.MirrorKeeper, "_copy_base", self._copy_base)
+        patch.setattr(keeper.MirrorKeeper, "_copy_database_to_mirror", self._copy_database_to_mirror)
         patch.setattr(
             keeper, "verify_mirror_in_child", lambda *what: trio.to_thread.run_sync(verification.verify_mirror, *what)
         )
         patch.setattr(keeper, "INTERVAL_S", 0.1)
         patch.setattr(keeper, "DRIVE_SCAN_INTERVAL_S", 0.5)
 
-    async def _copy_base(self, copy, its_drive, folder):
+    async def _copy_database_to_mirror(self, copy, its_drive, folder):
         await its_drive.run_in_thread(writer.create_mirror_folder, folder)
         await its_drive.run_in_thread(self._write_at, base := folder.path / "base", 0, b"")
         return await copy.write_to_file(base)

@@ -18,7 +18,7 @@ from cluster.host_files import COPY_FILE
 from cluster.limits import KIB, MIB
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
-from cluster.local.setup import unpack_setup
+from cluster.local.setup import decode_host_config_backup
 from cluster.mirror_folders import MirrorFolder, mirror_folders
 from metaraft.backup.backup_file import verify_backup_file
 from metaraft.journal.records import HEADER_BYTES
@@ -183,7 +183,7 @@ async def test_the_scrub_has_a_damaged_mirror_replaced(name):
 
 @pytest.mark.slow
 async def test_child_processes_copy_and_verify(monkeypatch):
-    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_base", COPY_BASE)
+    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_database_to_mirror", COPY_BASE)
     monkeypatch.setattr(keeper, "verify_mirror_in_child", verification.verify_mirror_in_child)
     async with host_with(1) as host:
         flip((await host.mirrored()).base_file, 9000)
@@ -249,7 +249,9 @@ async def test_only_an_erasure_during_the_copy_of_a_base_calls_for_another_one(e
         await until(lambda: host.member.store.applied == host.member.journal.last_index)
         old = host.member.mirror._current
         monkeypatch.setattr(DatabaseCopy, "write_to_file", write_beside_a_command)
-        monkeypatch.setattr(keeper.MirrorKeeper, "_reason_to_renew", lambda *_: reasons.pop() if reasons else "")
+        monkeypatch.setattr(
+            keeper.MirrorKeeper, "_reason_for_new_full_copy", lambda *_: reasons.pop() if reasons else ""
+        )
         new = await until(lambda: host.member.mirror._current, lambda found: found not in (old, None))
         assert (new.metadata.erased_s is not None) == erases
 
@@ -269,7 +271,7 @@ async def test_the_old_mirror_stays_current_until_the_new_one_is_whole(step, mon
         mirror = await host.mirrored()
         with monkeypatch.context() as patch:
             patch.setattr(f"{keeper.__name__}.{step}", stall)
-            patch.setattr(keeper.MirrorKeeper, "_reason_to_renew", lambda *_: "outgrown")
+            patch.setattr(keeper.MirrorKeeper, "_reason_for_new_full_copy", lambda *_: "outgrown")
             await reached.wait()
             await host.change()
             await host.status(lambda one: one.last_index == host.member.journal.last_index)
@@ -427,7 +429,7 @@ async def test_the_setup_follows_the_settings_and_the_setting_removes_the_mirror
     async with host_with(1) as host:
         mirror = await host.mirrored()
         change_settings(host.config, {"s3.region": "north"}, write=True)
-        await until(lambda: unpack_setup(mirror.read_host_settings()).config.s3.region == "north")
+        await until(lambda: decode_host_config_backup(mirror.read_host_settings()).config.s3.region == "north")
         change_settings(host.config, {"mirror.enabled": False}, write=True)
         await until(lambda: not mirror_folders(host.disk(1)))
         assert host.member.mirror.status().state == "off"

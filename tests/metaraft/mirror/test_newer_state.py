@@ -42,7 +42,7 @@ async def test_a_late_drive_is_compared_with_the_journal_of_the_start_that_misse
 async def test_a_dead_drive_is_not_awaited_for_good(tmp_path, monkeypatch):
     continued, removed, dead = (started(tmp_path, 10) for _ in range(3))
     continued.record_matching_mirror()
-    removed.keep_only(["b"])
+    removed.forget_disks_except(["b"])
     assert (continued.awaited_disks, removed.awaited_disks, dead.awaited_disks) == ((), (), ("a",))
     await dead.save()
     later_s = time.time() + UNREAD_DRIVE_WAIT_S + 1

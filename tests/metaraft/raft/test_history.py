@@ -6,10 +6,10 @@ import pytest
 
 from metaraft.raft.history import (
     Landmark,
-    find_minority_copies,
+    find_copies_with_minority_history,
+    fingerprint_log_entry,
     histories_conflict,
-    landmark_for_entry,
-    update_landmarks,
+    update_entry_fingerprints,
 )
 from metaraft.raft.log import Entry
 
@@ -27,8 +27,8 @@ def stored(log):
     """What a database knows that has applied the log."""
     landmarks, term = (), 0
     for entry in log:
-        landmarks, term = update_landmarks(landmarks, term, entry), entry.term
-    return [*landmarks, landmark_for_entry(log[-1])]
+        landmarks, term = update_entry_fingerprints(landmarks, term, entry), entry.term
+    return [*landmarks, fingerprint_log_entry(log[-1])]
 
 
 def test_two_copies_that_have_run_contradict_each_other_and_neither_contradicts_its_own_past():
@@ -54,7 +54,7 @@ def test_an_entry_of_unknown_term_or_data_contradicts_nothing():
     [("aa-", "", True), ("aab", "b", True), ("b-aa", "b", True), ("a-b", "ab", False), ("abc", "abc", False)],
 )
 def test_the_largest_side_wins_and_an_older_state_takes_no_side(copies, losers, is_decided):
-    found = find_minority_copies(
+    found = find_copies_with_minority_history(
         [[one] for one in copies], lambda one, other: one != other and ["-"] not in (one, other)
     )
     assert found == ([[one] for one in losers], is_decided)

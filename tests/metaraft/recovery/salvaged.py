@@ -19,9 +19,9 @@ from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.results import Failed
 from metaraft.raft.log import Entry
 from metaraft.rebuild.logs import EntrySpan, LogPosition, ScannedLog
-from metaraft.rebuild.routes import find_longest_route
+from metaraft.rebuild.routes import find_longest_replayable_range
 from metaraft.recovery.newest import entries_without_membership_changes
-from metaraft.recovery.salvage.findings import HostContext, LossFinding
+from metaraft.recovery.salvage.findings import LossFinding, RecoveryHostInfo
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
 from metaraft.recovery.sources import MetadataSource, copy_compact, examine_source
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
@@ -87,7 +87,9 @@ class History:
         level = load(folder / FILE_NAME).founding_level
         self.log = [
             *entries_without_membership_changes(
-                find_longest_route(examine_source(MetadataSource("member", folder / "meta-1")).log.spans, LogPosition())
+                find_longest_replayable_range(
+                    examine_source(MetadataSource("member", folder / "meta-1")).log.spans, LogPosition()
+                )
             )
         ]
         Store.create(folder / "new", cluster_id="c", founding_level=level)
@@ -106,7 +108,7 @@ class History:
             with self.store.reader() as rows:
                 self.rows = in_memory(rows)
         held = [(disk, key[-32:]) for key, row in each(self.rows, Kind.CHUNK) for disk in decode_chunk(row).holders]
-        self.around = HostContext("root", 3, level, tuple(all_disks(self.rows)), lambda: held, 2**32)
+        self.around = RecoveryHostInfo("root", 3, level, tuple(all_disks(self.rows)), lambda: held, 2**32)
 
     def _do(self, command, *, may_fail=False):
         index, now_ms = len(self.log) + 1, self.store.state_time_ms + 3000

@@ -60,7 +60,7 @@ class History:
                     if is_applied:
                         store.apply([entry])
                         self.hashes[entry.index] = store.summarize().set_hash
-                journal.write_idle_mark()
+                journal.write_sync_proof_record()
         if is_mirrored and (old := self._stored):
             end = writer._append_records(
                 self.mirror.path / "base", old.offset, old.header, old.end, entries, RecordKind.MARK
@@ -92,7 +92,7 @@ class History:
     def files(self):
         return {one: one.read_bytes() for one in sorted(self.root.glob("*-[0-9]/**/*")) if one.is_file()}
 
-    def put_back(self, files):
+    def return_to_buffer(self, files):
         """Restore these files in place, and remove all others."""
         for file in self.files().keys() - files.keys():
             file.unlink()

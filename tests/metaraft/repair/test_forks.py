@@ -23,7 +23,7 @@ def fork_of(history, folder, terms):
         history.write(20, name="fork")
     history.renew()
     shutil.copytree(history.root, folder, ignore=shutil.ignore_patterns("s"))
-    history.put_back(files)
+    history.return_to_buffer(files)
     vars(history).update(state)
     history.write(10)
 

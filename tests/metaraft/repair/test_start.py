@@ -13,7 +13,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from metaraft.mirror.newer_state import NewerMirrorTracker
 from metaraft.mirror.writer import read_mirror_metadata
 from metaraft.rebuild.isolation import run_in_child_process
-from metaraft.rebuild.logs import EntrySpan, LogPosition, join_spans
+from metaraft.rebuild.logs import EntrySpan, LogPosition, join_spans_into_continuous_log
 from metaraft.repair import diagnosis, install, surviving_files
 from metaraft.repair.start import RESTARTS_MAX, repair_files_before_start, request_repair
 from tests.metaraft.repair.histories import history_of, started
@@ -51,7 +51,7 @@ def test_damage_to_any_one_file_loses_nothing(kind, rounds):
         history.stop()
         random = Random(rounds)
         for file in rounds * [*(files := history.files())]:
-            history.put_back(files)
+            history.return_to_buffer(files)
             damage(file, kind, random)
             hashes, repaired = started(history.root)
             assert hashes == {history.hashes[history.index]}, file
@@ -104,7 +104,7 @@ def test_a_mirror_of_another_history_continues_nothing():
     with history_of() as history:
         image = history.files()
         history.write(5, name="former")
-        history.put_back(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        history.return_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = history.index - 5, history.term - 1
         history.write(2, is_mirrored=False)
         assert started(history.root) == ({history.hashes[history.index]}, None)
@@ -117,7 +117,7 @@ async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing(
         history.write(9, name="former")
         history.renew()
         history.write(1, name="former")
-        history.put_back(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        history.return_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = place
         (newer := NewerMirrorTracker(history.root / "meta-1", history.index)).mark_disks_unread(["chunk-1"])
         await newer.save()
@@ -174,7 +174,7 @@ def test_an_interrupted_repair_is_completed(monkeypatch):
         newest_segment(history).unlink()
         files = history.files()
         for steps in range(1, 7):
-            history.put_back(files)
+            history.return_to_buffer(files)
             left = itertools.count(steps, -1)
             with pytest.raises(KeyboardInterrupt):
                 started(history.root)
@@ -223,7 +223,7 @@ def test_snapshots_of_three_drives_from_different_times_give_all_members_the_new
         early = history.files()
         history.write(5)
         late = {file: content for file, content in history.files().items() if "meta-2" in file.parts}
-        history.put_back(early | late)
+        history.return_to_buffer(early | late)
         assert started(history.root)[0] == {history.hashes[history.index]}
 
 
@@ -242,5 +242,8 @@ def test_entries_of_a_deposed_leader_are_left_out():
         return EntrySpan("", None, None, 0, term, first, last, previous)
 
     kept, deposed, newest = span(2, 5, 9, 1), span(3, 6, 8, 2), span(4, 8, 8, 2)
-    assert join_spans([deposed, kept, newest], LogPosition(1, 4), newest.end) == [(kept, 5, 7), (newest, 8, 8)]
-    assert join_spans([deposed, newest], LogPosition(2, 5), newest.end) is None
+    assert join_spans_into_continuous_log([deposed, kept, newest], LogPosition(1, 4), newest.end) == [
+        (kept, 5, 7),
+        (newest, 8, 8),
+    ]
+    assert join_spans_into_continuous_log([deposed, newest], LogPosition(2, 5), newest.end) is None

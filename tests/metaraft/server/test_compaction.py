@@ -42,7 +42,7 @@ async def read(client):
 
 
 async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy(monkeypatch):
-    follow = compaction.Compaction._catch_up_until_close
+    follow = compaction.Compaction._apply_log_until_nearly_current
 
     async def follow_between_writes(self, copy):
         await client.commit(put("other", b"during the copy"), deadline=soon())
@@ -51,7 +51,7 @@ async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy
         await client.commit(put("k", b"last"), deadline=soon())
 
     monkeypatch.setattr(compaction, "COMPACTION_DELAY_S", 0)
-    monkeypatch.setattr(compaction.Compaction, "_catch_up_until_close", follow_between_writes)
+    monkeypatch.setattr(compaction.Compaction, "_apply_log_until_nearly_current", follow_between_writes)
     async with running_members(members=1, limits=replace(SMALL, preallocate_bytes=2048 * KIB)) as (members, client):
         member, file = members.running[1], database_file_path(members.config.path("meta-1"))
         await fill(client, 600)
@@ -63,7 +63,7 @@ async def test_a_database_shrinks_by_itself_and_keeps_the_writes_during_its_copy
         await until(lambda: not file.with_name(compaction.WORK_FOLDER_NAME).exists())
         assert await read(client) == b"last"
         await client.commit(put("k", b"after"), deadline=soon())
-        await until(lambda: member.store.scrub.scrub_next_piece(1))
+        await until(lambda: member.store.scrub.scrub_next_rows(1))
         await members.stop(1)
         await members.start(1)
         assert await read(client) == b"after"

@@ -61,7 +61,7 @@ class Original:
                 journal.sync()
                 store.apply([journal.entry(entry.index + 1)])
                 steps.append(ReferenceEntry(entry.index + 1, 1, entry.data, store.summarize().set_hash))
-            journal.write_idle_mark()
+            journal.write_sync_proof_record()
         self.folder = config.path(node.directory)
         self.steps = Path(config.base) / "steps"
         self.steps.write_bytes(msgspec.msgpack.encode(steps))

@@ -40,5 +40,5 @@ async def test_a_member_is_dialled_until_its_removal_is_applied(autojump_clock, 
     sync, dialled = started(removed if is_applied else FIRST, removed)
     with trio.move_on_after(0.5):
         await sync.run()
-    sync.handle_introduction(4, encode(AddressAnnouncement("unix:/4", GROWN.index)))
+    sync.handle_address_announcement(4, encode(AddressAnnouncement("unix:/4", GROWN.index)))
     assert dialled == {other: f"unix:/{other}" for other in (2, 3, 4) if not is_applied or other != slot}

@@ -420,7 +420,7 @@ async def test_corruption_found_by_a_read_quarantines_the_database(
             store = store_directory(config, node)
             flip_row(store, bytes([Kind.NAME]) + b"a")
             member = Member(config, node, identity(config, node.name))
-            monkeypatch.setattr(member.store.scrub, "scrub_next_piece", lambda seconds: False)  # only a read finds it
+            monkeypatch.setattr(member.store.scrub, "scrub_next_rows", lambda seconds: False)  # only a read finds it
 
             async def touch_it() -> None:
                 with contextlib.suppress(TrilithError):

@@ -40,9 +40,9 @@ def result(reply: Kept) -> object:
 def test_a_read_is_answered_when_its_round_is_confirmed_and_its_index_applied() -> None:
     reads = ReadQueue(Limits())
     first, second = add(reads, "a"), add(reads, "b")
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     third = add(reads, "c")
-    reads.assign_to_round(2)
+    reads.assign_to_read_index_round(2)
     assert not answers(reads, 100)
     reads.confirm_round(1, 7)
     assert not answers(reads, 6)
@@ -55,10 +55,10 @@ def test_a_read_is_answered_when_its_round_is_confirmed_and_its_index_applied() 
 def test_lost_leadership_fails_the_unconfirmed_reads_only() -> None:
     reads = ReadQueue(Limits())
     confirmed = add(reads, "a")
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 7)
     in_round = add(reads, "b")
-    reads.assign_to_round(2)
+    reads.assign_to_read_index_round(2)
     waiting = add(reads, "c")
     reads.handle_leadership_lost(leader=2)
     assert in_round.refusal == waiting.refusal == ("unavailable", "NotLeader")
@@ -72,7 +72,7 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
     reads = ReadQueue(Limits(reads_pending_max=1))
     kept, refused = add(reads, "a"), add(reads, "b")
     assert refused.refusal == ("unavailable", "Overloaded")
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 1)
     answers(reads, 1)
     assert result(kept) == "a!"
@@ -82,7 +82,7 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
 def test_a_read_past_its_deadline_runs_no_query() -> None:
     reads = ReadQueue(Limits())
     late = add(reads, "a", deadline=9.0)
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 1)
 
     def never(_ask: bytes) -> bytes:
@@ -95,7 +95,7 @@ def test_a_read_past_its_deadline_runs_no_query() -> None:
 def test_long_responses_do_not_block_the_event_loop() -> None:
     reads = ReadQueue(Limits())
     replies = [add(reads, "a") for _ in range(3)]
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 1)
     turns = 1
     while reads.serve_confirmed(1, 10.0, 777, run_query, slice_s=-1.0):
@@ -107,7 +107,7 @@ def test_long_responses_do_not_block_the_event_loop() -> None:
 def test_a_corrupt_database_ends_the_member_and_its_readers_can_retry_elsewhere() -> None:
     reads = ReadQueue(Limits())
     reply = add(reads, "a")
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 1)
 
     def rotten(_ask: bytes) -> bytes:
@@ -125,7 +125,7 @@ def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leade
         return run_query(ask)._replace(can_wait=ask not in news)
 
     woken, due, left = add(reads, "a"), add(reads, "b", deadline=12.0), add(reads, "c")
-    reads.assign_to_round(1)
+    reads.assign_to_read_index_round(1)
     reads.confirm_round(1, 7)
     answers(reads, 7, run)
     news.add(b"a")

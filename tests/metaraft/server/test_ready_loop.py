@@ -54,9 +54,9 @@ class WatchedJournal(Journal):
 
     marked: threading.Event
 
-    def write_idle_mark(self) -> None:
+    def write_sync_proof_record(self) -> None:
         """Mark, and report."""
-        super().write_idle_mark()
+        super().write_sync_proof_record()
         self.marked.set()
 
 

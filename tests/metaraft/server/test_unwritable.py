@@ -17,7 +17,7 @@ from metaraft.protocol.messages import LogEnd, MemberStatus, encode
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
-from metaraft.server.journal_reserve import JournalReserve
+from metaraft.server.journal_reserve import JournalSpaceReserve
 from metaraft.server.member import Member
 from metaraft.server.read_only import ReadOnlyMember, find_readable_index
 from metaraft.storage.latency import LatencyEstimate
@@ -118,7 +118,7 @@ async def test_the_only_member_answers_reads_while_its_database_and_its_journal_
                 await nursery.start(member.run)
                 assert await bucket_names(client) == []
                 try:
-                    hang(member.store.scrub, "commit_and_track")
+                    hang(member.store.scrub, "commit_and_track_changes")
                     await client.commit(new_bucket("a"), deadline=soon())
                     hang(member.journal, "sync")
                     nursery.start_soon(lambda: client.commit(new_bucket("b"), deadline=soon()))
@@ -134,7 +134,7 @@ def test_an_idle_steward_does_not_use_up_the_space_for_deletes():
     def passes(command):
         return reserve.check_command(encode(Envelope(4, 1, bytes(16), 0, command))) is None
 
-    reserve, renewal = JournalReserve(Timings()), RenewShare("steward-1", 1, 1, True)
+    reserve, renewal = JournalSpaceReserve(Timings()), RenewShare("steward-1", 1, 1, True)
     steps = (
         (0, 1, True, True),
         (300, 1, True, True),

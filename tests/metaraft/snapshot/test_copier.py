@@ -40,7 +40,7 @@ class Source:
         self.on_step, self.children = lambda: None, []
         self.file = folder / "copy" / DATA_FILE
         self.file.parent.mkdir()
-        step, open_process = copier._run_unless_spool_failed, trio.lowlevel.open_process
+        step, open_process = copier._run_unless_copy_failed, trio.lowlevel.open_process
 
         async def watched_step(*arguments):
             self.on_step()
@@ -52,7 +52,7 @@ class Source:
             self.children.append(await open_process(*arguments, **options))
             return self.children[-1]
 
-        patch.setattr(copier, "_run_unless_spool_failed", watched_step)
+        patch.setattr(copier, "_run_unless_copy_failed", watched_step)
         patch.setattr(copier, "SYNC_BYTES", batch_bytes)
         patch.setattr(trio.lowlevel, "open_process", open_child)
 

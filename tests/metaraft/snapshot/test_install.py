@@ -45,7 +45,7 @@ def lagging() -> JournalModel:
     for at in range(12):
         twin.add(b"entry %d" % at * 20)
         twin.sync()
-    twin.write_idle_mark()
+    twin.write_sync_proof_record()
     return twin
 
 

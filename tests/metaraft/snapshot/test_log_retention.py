@@ -64,7 +64,7 @@ def test_the_member_that_needs_most_decides(retention):
 
 def test_a_follower_keeps_what_its_leader_keeps_and_goes_on_as_the_next_leader(retention):
     follower = LogRetention()
-    follower.follow_leader(note(retention.hold_start_indexes), 0.0)
+    follower.follow_leader(note(retention.retention_start_by_slot), 0.0)
     assert cut(follower) == SNAPSHOT
     assert kept_from(follower, 10 * NO_PROGRESS_TIMEOUT_S) == SNAPSHOT
     follower.follow_leader(note({}), 11 * NO_PROGRESS_TIMEOUT_S)

@@ -126,7 +126,7 @@ def test_several_processes_check_the_rows_and_report_progress(tmp_path, monkeypa
     store, _ = filled(tmp_path / "store", 50)
     snapshot, reports = create_snapshot(store, file := tmp_path / "copy"), []
     monkeypatch.setattr(row_sums, "ROWS_PER_PROCESS_MIN", 1)
-    monkeypatch.setattr(row_sums, "whole_cores", lambda: 2)
+    monkeypatch.setattr(row_sums, "available_cores_rounded_up", lambda: 2)
     with monkeypatch.context() as patch:
         patch.setattr(row_sums, "_iter_partial_sums", None)
         verify_snapshot(file, snapshot, reports.append)

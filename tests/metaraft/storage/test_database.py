@@ -423,7 +423,7 @@ def test_the_kernel_reads_ahead_only_while_all_rows_are_read_and_fit_into_memory
     store = new_store(tmp_path / "s")
     assert not reads_ahead()
     with store._read_ahead:
-        store.scrub.scrub_next_piece(1.0)
+        store.scrub.scrub_next_rows(1.0)
         assert reads_ahead() == fits
     assert not reads_ahead()
     store.close()

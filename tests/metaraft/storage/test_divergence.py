@@ -23,18 +23,18 @@ def leader_of(slots: int, told: dict[int, bytes], *, leader: int = 1, index: int
     """A leader that received these hashes at time 0."""
     comparing = DivergenceDetector(leader, range(1, slots + 1))
     for slot, found in told.items():
-        comparing.add_hash_points(slot, [SetHashAtIndex(index, found)], 0.0)
+        comparing.add_row_checksums(slot, [SetHashAtIndex(index, found)], 0.0)
     return comparing
 
 
 def stops(slots: int, told: dict[int, bytes], now: float, *, leader: int = 1) -> set[int]:
     """The members that stop after the leader has sent its dispute, each by its own point."""
-    dispute = leader_of(slots, told, leader=leader).decide_dispute(now)
+    dispute = leader_of(slots, told, leader=leader).resolve_checksum_mismatch(now)
     ending = set()
     for slot, found in told.items():
         member = leader_of(slots, {slot: found}, leader=slot)
-        member.set_dispute(dispute, leader)
-        if member.find_own_difference() is not None:
+        member.set_checksum_mismatch(dispute, leader)
+        if member.find_own_row_difference() is not None:
             ending.add(slot)
     return ending
 
@@ -65,74 +65,74 @@ def test_members_that_differ_from_the_majority_or_else_from_the_leader_stop(
 
 def test_the_verdict_has_the_index_both_hashes_and_whether_it_is_certain() -> None:
     certain = leader_of(3, {1: B, 2: A, 3: A}, index=41)
-    certain.decide_dispute(0.0)
-    verdict = certain.find_own_difference()
+    certain.resolve_checksum_mismatch(0.0)
+    verdict = certain.find_own_row_difference()
     assert verdict is not None
     assert verdict.certain
     assert all(part in verdict.text for part in ("member 1", "index 41", A.hex(), B.hex(), "members 2 and 3"))
     assert "majority" not in verdict.text
     doubtful = leader_of(3, {1: A, 2: B})
-    doubtful.decide_dispute(DISPUTE_TIMEOUT_S)
+    doubtful.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S)
     assert "no majority" in doubtful.describe_differing_members()[2]
 
 
 def test_only_a_members_own_point_decides_about_it() -> None:
     member = leader_of(3, {3: A}, leader=3)
-    member.set_dispute(Divergence(7, {1: A, 2: A, 3: B}), 1)
-    assert member.find_own_difference() is None
-    member.set_dispute(Divergence(8, {1: A, 2: A, 3: B}), 1)  # it has no point there
-    assert member.find_own_difference() is None
+    member.set_checksum_mismatch(Divergence(7, {1: A, 2: A, 3: B}), 1)
+    assert member.find_own_row_difference() is None
+    member.set_checksum_mismatch(Divergence(8, {1: A, 2: A, 3: B}), 1)  # it has no point there
+    assert member.find_own_row_difference() is None
 
 
 def test_a_dispute_without_hashes_has_no_effect() -> None:
     member = leader_of(3, {3: A}, leader=3)
-    member.set_dispute(Divergence(7, {}), 1)
-    member.set_dispute(None, 1)
-    assert member.find_own_difference() is None
+    member.set_checksum_mismatch(Divergence(7, {}), 1)
+    member.set_checksum_mismatch(None, 1)
+    assert member.find_own_row_difference() is None
 
 
 def test_two_equal_members_overrule_the_leader_once_the_third_has_reported() -> None:
     leader = leader_of(3, {1: A, 2: B})
-    leader.decide_dispute(DISPUTE_TIMEOUT_S)
-    assert leader.find_own_difference() is None
+    leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S)
+    assert leader.find_own_row_difference() is None
     assert list(leader.describe_differing_members()) == [2]
-    leader.add_hash_points(3, [SetHashAtIndex(7, B)], 2 * DISPUTE_TIMEOUT_S)
-    leader.decide_dispute(2 * DISPUTE_TIMEOUT_S)
-    assert leader.find_own_difference() is not None
+    leader.add_row_checksums(3, [SetHashAtIndex(7, B)], 2 * DISPUTE_TIMEOUT_S)
+    leader.resolve_checksum_mismatch(2 * DISPUTE_TIMEOUT_S)
+    assert leader.find_own_row_difference() is not None
     assert list(leader.describe_differing_members()) == [1]
 
 
 def test_a_member_that_agrees_again_is_no_longer_reported() -> None:
     leader = leader_of(3, {1: A, 2: A, 3: B})
-    leader.decide_dispute(0.0)
+    leader.resolve_checksum_mismatch(0.0)
     assert list(leader.describe_differing_members()) == [3]
-    leader.add_hash_points(1, [SetHashAtIndex(9, A)], 1.0)
-    leader.add_hash_points(3, [SetHashAtIndex(9, B)], 1.0)
+    leader.add_row_checksums(1, [SetHashAtIndex(9, A)], 1.0)
+    leader.add_row_checksums(3, [SetHashAtIndex(9, B)], 1.0)
     assert list(leader.describe_differing_members()) == [3]
-    leader.add_hash_points(1, [SetHashAtIndex(20, C)], 2.0)
-    leader.add_hash_points(3, [SetHashAtIndex(20, C)], 2.0)
+    leader.add_row_checksums(1, [SetHashAtIndex(20, C)], 2.0)
+    leader.add_row_checksums(3, [SetHashAtIndex(20, C)], 2.0)
     assert leader.describe_differing_members() == {}
 
 
 def test_compared_is_the_newest_index_with_equal_hashes_of_a_majority() -> None:
     leader = leader_of(3, {1: A, 2: A})
     assert leader.last_agreed_index == 7
-    leader.add_hash_points(1, [SetHashAtIndex(9, B)], 1.0)
+    leader.add_row_checksums(1, [SetHashAtIndex(9, B)], 1.0)
     assert leader.last_agreed_index == 7
-    leader.add_hash_points(3, [SetHashAtIndex(9, B)], 1.0)
+    leader.add_row_checksums(3, [SetHashAtIndex(9, B)], 1.0)
     assert leader.last_agreed_index == 9
 
 
 def test_only_the_newest_points_are_kept_up_to_a_limit() -> None:
     leader = DivergenceDetector(1, (1, 2, 3))
-    leader.add_hash_points(1, [SetHashAtIndex(index, A) for index in range(1, 1000)], 0.0)
-    leader.add_hash_points(2, [SetHashAtIndex(1000 - HASH_POINTS_KEPT, B)], 0.0)
-    leader.add_hash_points(3, [SetHashAtIndex(1, B)], 0.0)  # too long ago
-    dispute = leader.decide_dispute(DISPUTE_TIMEOUT_S)
+    leader.add_row_checksums(1, [SetHashAtIndex(index, A) for index in range(1, 1000)], 0.0)
+    leader.add_row_checksums(2, [SetHashAtIndex(1000 - HASH_POINTS_KEPT, B)], 0.0)
+    leader.add_row_checksums(3, [SetHashAtIndex(1, B)], 0.0)  # too long ago
+    dispute = leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S)
     assert dispute is not None
     assert dispute.index == 1000 - HASH_POINTS_KEPT
-    leader.add_hash_points(1, [SetHashAtIndex(index, A) for index in range(1000, 1200)], 0.0)
-    assert leader.decide_dispute(DISPUTE_TIMEOUT_S) is None
+    leader.add_row_checksums(1, [SetHashAtIndex(index, A) for index in range(1000, 1200)], 0.0)
+    assert leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S) is None
 
 
 @pytest.mark.slow
@@ -171,7 +171,7 @@ def points_of_twin(entries: list[LogEntry]) -> list[SetHashAtIndex]:
 def test_the_hash_of_a_removed_member_neither_stops_the_last_voter_nor_is_reported(decided_before):
     leader = leader_of(2, {2: B, 1: A})
     if decided_before:
-        assert leader.decide_dispute(DISPUTE_TIMEOUT_S) is not None
+        assert leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S) is not None
     leader.set_slots([1])
-    leader.decide_dispute(DISPUTE_TIMEOUT_S)
-    assert (leader.find_own_difference(), leader.describe_differing_members()) == (None, {})
+    leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S)
+    assert (leader.find_own_row_difference(), leader.describe_differing_members()) == (None, {})

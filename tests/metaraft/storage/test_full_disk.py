@@ -97,7 +97,7 @@ def full_once(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
         cast("Any", transaction).__self__.abort()  # it is a method of an LMDB transaction
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(store.scrub, "commit_and_track", commit)
+    monkeypatch.setattr(store.scrub, "commit_and_track_changes", commit)
 
 
 def test_a_transaction_that_did_not_fit_is_applied_later_as_if_for_the_first_time(

@@ -72,7 +72,7 @@ def test_scrubs_beside_a_writer_find_no_error_in_valid_rows(tmp_path: Path) -> N
     writer.start()
     pieces = 0
     while not written.is_set() or store.scrub.rounds < 3:
-        store.scrub.scrub_next_piece(0.0002)
+        store.scrub.scrub_next_rows(0.0002)
         pieces += 1
     writer.join()
     assert pieces > store.scrub.rounds  # some scrubs had more than one piece
@@ -83,7 +83,7 @@ def test_scrubs_beside_a_writer_find_no_error_in_valid_rows(tmp_path: Path) -> N
 def whole_walk(directory: Path) -> None:
     store = open_store(directory)
     try:
-        while not store.scrub.scrub_next_piece(0.0001):
+        while not store.scrub.scrub_next_rows(0.0001):
             pass
     finally:
         store.close()
@@ -129,7 +129,7 @@ def test_a_running_scrub_pins_no_page(tmp_path: Path) -> None:
         for _ in range(60):
             store.apply(list(itertools.islice(entries, 2)))
             if walks:
-                store.scrub.scrub_next_piece(0.0)
+                store.scrub.scrub_next_rows(0.0)
         used.append(store.summarize().used_bytes)
         store.close()
     assert used[0] == used[1]
@@ -145,7 +145,7 @@ def long_scrubs(monkeypatch):
 def test_a_scrub_that_is_restarted_after_each_piece_ends_with_the_right_sum(tmp_path, writes):
     store, entries, rows = new_store(tmp_path / "s"), run(3), []
     store.apply(list(itertools.islice(entries, 60)))
-    while not store.scrub.scrub_next_piece(0.0):
+    while not store.scrub.scrub_next_rows(0.0):
         if writes:
             store.apply(list(itertools.islice(entries, writes)))
         rows.append(store.scrub.rows)
@@ -162,7 +162,7 @@ def interrupted(directory):
     """A database whose scrub has read a piece, with a bookmark in its last commit."""
     store, entries = new_store(directory), run(3)
     store.apply(list(itertools.islice(entries, 60)))
-    assert not store.scrub.scrub_next_piece(0.0)
+    assert not store.scrub.scrub_next_rows(0.0)
     store.apply([next(entries)])
     store.close()
 
@@ -213,7 +213,7 @@ def test_the_next_leaves_are_requested_only_after_a_page_fault(tmp_path, monkeyp
     with closing(new_store(tmp_path / "s")) as store:
         store.apply(list(itertools.islice(run(3), 60)))
         monkeypatch.setattr(cold_pages, "count_major_faults", itertools.count(step=is_cold).__next__)
-        assert not store.scrub.scrub_next_piece(0.0)
+        assert not store.scrub.scrub_next_rows(0.0)
     assert bool(requested) == is_cold
 
 
@@ -221,7 +221,7 @@ async def test_only_the_reading_of_a_piece_earns_a_rest(autojump_clock):
     class Waiting:
         waited_s, is_continued = 0.9, False
 
-        def scrub_next_piece(self, _seconds):
+        def scrub_next_rows(self, _seconds):
             trio.from_thread.run_sync(autojump_clock.jump, 1.0)
             return True
 

@@ -170,7 +170,7 @@ def spelling_hint(name: str) -> str:
     return f"; did you mean {names[near[0]]}{'/...' if slash else ''}?"
 
 
-def key_family(key: str) -> str:
+def generic_key_name(key: str) -> str:
     """Return the name under which `SUPPLIED_KEYS` would list a lower-case condition key: the key without its tag name
     or encryption context name."""
     if key.startswith(ENCRYPTION_CONTEXT):
@@ -181,14 +181,14 @@ def key_family(key: str) -> str:
 
 def depends_on_client(key: str) -> bool:
     """Return whether a lower-case condition key may differ between anonymous requests for the same URL."""
-    family = key_family(key)
+    family = generic_key_name(key)
     return family in SUPPLIED_KEYS and family not in _CLIENT_INDEPENDENT_KEYS
 
 
 def key_applies_to_action(action: str, key: str) -> bool:
     """Return whether requests for an action may have a lower-case condition key. A key that is not in `SUPPLIED_KEYS`
     applies to all actions."""
-    family = key_family(key)
+    family = generic_key_name(key)
     return family not in SUPPLIED_KEYS or action in actions_with_key(family)
 
 

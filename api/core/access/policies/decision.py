@@ -29,7 +29,7 @@ from api.core.access.policies.acl import ACL_ACTIONS, DELETE_ACTIONS
 from api.core.access.policies.actions import ACTIONS
 from api.core.access.policies.document import Policy
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY, MatchLevel, PrincipalNames, bound_name
+from api.core.access.policies.principals import ANONYMOUS_ID, EVERYBODY, MatchLevel, PrincipalNames, arn_with_unique_id
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.access.policies.statements import Statement
 from metaraft.protocol.iam.model import (
@@ -120,10 +120,10 @@ class Caller:
     def initiator_id(self) -> str:
         """The string that an upload stores to identify this caller as its initiator. It is part of the storage
         format."""
-        return f"{self.account_id} {bound_name(self.arn, self.incarnation)}"
+        return f"{self.account_id} {arn_with_unique_id(self.arn, self.incarnation)}"
 
     def _names_for_arn(self, arn: str) -> frozenset[str]:
-        return frozenset({arn, bound_name(arn, self.incarnation)})
+        return frozenset({arn, arn_with_unique_id(arn, self.incarnation)})
 
     @cached_property
     def context(self) -> Context:
@@ -275,7 +275,7 @@ def decide(
     if denied := _denied_by_bucket(caller, action, arn, facts, bucket):
         return denied
     if initiator and action in UPLOAD_INITIATOR_ACTIONS and _is_initiator(caller, initiator):
-        return _denied_by_limits(caller.limiting_policies, action, arn, facts) or Decision(
+        return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or Decision(
             True, "owner", "the initiator of the upload"
         )
     owner, policy = bucket.owner, bucket.policy
@@ -337,7 +337,7 @@ def _combine_with_caller_policies(
         return decision
     if own and reach != "account":
         limits = caller.key_policy_limit if reach == "self" else caller.limiting_policies
-        return _denied_by_limits(limits, action, arn, facts) or decision
+        return _denied_by_limiting_policies(limits, action, arn, facts) or decision
     mine = _decide_by_identity(caller, action, arn, facts)
     return mine if own or not mine.allowed else decision
 
@@ -369,16 +369,18 @@ def _decide_by_identity(caller: Caller, action: str, arn: str, facts: Context) -
     caller."""
     if caller.kind == "root":
         found = Decision(True, "owner", "the superuser" if caller.superuser else "the root of its account")
-        return _denied_by_limits(caller.limiting_policies, action, arn, facts) or found
+        return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or found
     for attached in caller.identity_policies:
         if statement := attached.policy.find_allow(action, arn, facts):
-            return _denied_by_limits(caller.limiting_policies, action, arn, facts) or _statement_decision(
+            return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or _statement_decision(
                 statement, attached.name
             )
     return _implicit_denial("an identity policy")
 
 
-def _denied_by_limits(limits: tuple[AttachedPolicy, ...], action: str, arn: str, facts: Context) -> Decision | None:
+def _denied_by_limiting_policies(
+    limits: tuple[AttachedPolicy, ...], action: str, arn: str, facts: Context
+) -> Decision | None:
     """Return a denial from the first limiting policy that does not allow the request, or None if all allow it."""
     for attached in limits:
         if attached.policy.find_allow(action, arn, facts) is None:

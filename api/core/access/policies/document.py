@@ -24,7 +24,7 @@ from api.core.access.policies.json_text import (
     require_string,
 )
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import EVERYBODY, PrincipalNames, bound_name, is_reusable_name
+from api.core.access.policies.principals import EVERYBODY, PrincipalNames, arn_with_unique_id, is_reusable_name
 from api.core.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import DIALECT
@@ -100,7 +100,9 @@ class Policy:
         Grants, and exceptions from a Deny, then do not apply to a later user or role with the same name. Restrictions
         still apply to everybody who has the name.
         """
-        bound = {name: bound_name(name, each) for name, each in zip(self.reusable_names, incarnations, strict=True)}
+        bound = {
+            name: arn_with_unique_id(name, each) for name, each in zip(self.reusable_names, incarnations, strict=True)
+        }
         statements = tuple(
             replace(statement, principals=frozenset(bound.get(name, name) for name in statement.principals))
             if statement.allows != statement.except_principals

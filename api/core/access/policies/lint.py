@@ -15,7 +15,7 @@ from api.core.access.policies.condition_keys import (
     SESSION_CLAIMS,
     SUPPLIED_KEYS,
     actions_with_key,
-    key_family,
+    generic_key_name,
     spelling_hint,
 )
 from api.core.access.policies.document import Policy, statement_label
@@ -108,7 +108,7 @@ def _condition_key_warnings(statement: Statement, kind: Kind, providers: Collect
 def _why_key_is_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
     """Return the reason why no request that a statement covers can have this condition key, or None if some request
     can."""
-    if (family := key_family(key)) in SUPPLIED_KEYS:
+    if (family := generic_key_name(key)) in SUPPLIED_KEYS:
         is_idle = statement.actions.isdisjoint(actions_with_key(family))
         return "no request for these actions has this key" if is_idle else None
     if key in MINIO_ONLY_KEYS:

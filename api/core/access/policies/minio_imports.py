@@ -113,7 +113,7 @@ def _expand_patterns(patterns: list[str]) -> set[str]:
     return set[str]().union(*map(expand_action_pattern, patterns))
 
 
-def _granting_element(statement: Json) -> str:
+def _more_permissive_action_element(statement: Json) -> str:
     """Return `Action` or `NotAction`: the element where adding an action makes this statement (Allow or Deny) more
     permissive."""
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
@@ -122,7 +122,7 @@ def _granting_element(statement: Json) -> str:
 def _ignored_actions(statement: Json) -> list[str]:
     """Return the actions of a statement that would allow requests on versions in Trilith, but have no effect in
     MinIO."""
-    written = [*map(str, as_list(statement.get(_granting_element(statement))))]
+    written = [*map(str, as_list(statement.get(_more_permissive_action_element(statement))))]
     matched = _expand_patterns(written)
     idle = {version for version, current in _INEFFECTIVE_VERSION_ACTIONS.items() if current not in matched}
     return [one for one in written if idle & expand_action_pattern(one)]
@@ -131,7 +131,7 @@ def _ignored_actions(statement: Json) -> list[str]:
 def _without_ignored_actions(statement: Json) -> Json:
     if not (idle := _ignored_actions(statement)):
         return statement
-    element = _granting_element(statement)
+    element = _more_permissive_action_element(statement)
     # A statement needs at least one action, so fall back to s3:ReplicateTags, which no request needs.
     return statement | {
         element: [one for one in as_list(statement[element]) if one not in idle] or ["s3:ReplicateTags"]
@@ -208,7 +208,7 @@ def _as_seen_by_anonymous(given: Json) -> Json | None:
 def _align_actions_with_minio(given: Json) -> Json:
     """Adjust a statement's actions so that it denies every request that it denies in MinIO, and allows no additional
     request."""
-    element = "NotAction" if _granting_element(given) == "Action" else "Action"
+    element = "NotAction" if _more_permissive_action_element(given) == "Action" else "Action"
     if not (written := [*map(str, as_list(given.get(element)))]):
         return _without_ignored_actions(given)
     written += ["s3:GetObject"] * ("s3:GetObjectVersion" in written and "s3:GetObject" not in written)

@@ -5,7 +5,7 @@ role or session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `
 
 The name of a deleted user or role can be reused. So a stored policy is bound to the incarnations (unique ids) of the
 users and roles that it lists. A caller therefore has two names: its ARN, and its ARN with its incarnation
-(`bound_name`).
+(`arn_with_unique_id`).
 
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
@@ -61,7 +61,7 @@ def is_reusable_name(name: str) -> bool:
     return name.startswith("arn:") and not name.split(":", 5)[5].startswith("federated-user/")
 
 
-def bound_name(arn: str, incarnation: str) -> str:
+def arn_with_unique_id(arn: str, incarnation: str) -> str:
     """Return a name that combines an ARN with the unique id of one specific user or role. No policy document can
     contain it, because an ARN has no spaces."""
     return f"{arn} {incarnation}"

@@ -24,7 +24,7 @@ def tolerated_disk_losses(scheme: Scheme) -> int:
     return scheme.m if isinstance(scheme, ErasureCoded) else scheme.n - 1
 
 
-def space_factor(scheme: Scheme) -> float:
+def disk_bytes_per_byte(scheme: Scheme) -> float:
     """Return how many bytes of disk space the scheme uses for each byte of a large object."""
     return scheme.disks / (scheme.disks - tolerated_disk_losses(scheme))
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 import trio
 
 from api.core.events.changed_versions import read_changed_version
-from api.core.events.notifications.messages import event_message, gap_message, message_id_prefix
+from api.core.events.notifications.messages import event_message, lost_events_message, message_id_prefix
 from api.core.events.notifications.rules import RuleMatcher
 from api.core.events.records import EventSource, event_record, minio_record
 from api.core.events.senders import Sender, load_sender_module
@@ -141,4 +141,4 @@ class _Notifier:
     async def handle_gap(self, gap: FeedGap) -> None:
         # A MinIO-format receiver would reject a message about lost events, blocking all later events.
         if self._format == "aws":
-            await self._sender.send(gap_message(self._stream, self._source.bucket, self._generation, gap))
+            await self._sender.send(lost_events_message(self._stream, self._source.bucket, self._generation, gap))

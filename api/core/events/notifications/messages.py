@@ -38,7 +38,7 @@ def event_message(stream: str, generation: int, bucket: str, change: Change, bod
     return Message(f"event_{stream}_{change.revision:016x}", f"{bucket}/{change.key}", _encode(body), replayed)
 
 
-def gap_message(stream: str, bucket: str, generation: int, gap: FeedGap) -> Message:
+def lost_events_message(stream: str, bucket: str, generation: int, gap: FeedGap) -> Message:
     """Return a notice that some of a bucket's events were lost or rolled back. It has the same format as S3's test
     event."""
     notice = {

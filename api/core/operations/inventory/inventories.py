@@ -12,7 +12,7 @@ from api.core.access.principal import access_denied_error
 from api.core.operations.commits import commit, read
 from api.core.operations.inventory.configuration import InventoryConfiguration, check_configuration
 from api.core.operations.inventory.permissions import authorize_configuration, authorize_report
-from api.core.operations.jobs.actors import CallWithContext, make_starter
+from api.core.operations.jobs.actors import CallWithContext, build_job_starter
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.inventory import SetInventory, StartInventoryReport
@@ -59,7 +59,7 @@ class Inventories:
         check_configuration(configuration, name, like_minio=self.like_minio)
         await self.meta.require_level(4, "An inventory")
         await authorize_report(self.authorizer, bucket, configuration, acting)
-        starter = make_starter(self.keyring, acting, is_lasting=True)
+        starter = build_job_starter(self.keyring, acting, is_lasting=True)
         command = SetInventory(
             bucket,
             name,

@@ -53,7 +53,7 @@ class CallWithContext(NamedTuple):
 decode_actor = msgspec.msgpack.Decoder(StoredCaller).decode
 
 
-def make_starter(keyring: Keyring, acting: CallWithContext, *, is_lasting: bool = False) -> JobStarter:
+def build_job_starter(keyring: Keyring, acting: CallWithContext, *, is_lasting: bool = False) -> JobStarter:
     """Return the record of the request's caller that a new job stores.
 
     Set `is_lasting` for a long-lived setting, such as an inventory: temporary credentials then do not expire. They
@@ -84,7 +84,9 @@ def starter_identity(principal: Principal) -> str:
     return principal.caller.initiator_id
 
 
-async def act_as(actor: StoredCaller, keyring: Keyring, now: float, deadline: float, trace_id: str) -> CallWithContext:
+async def call_as_job_starter(
+    actor: StoredCaller, keyring: Keyring, now: float, deadline: float, trace_id: str
+) -> CallWithContext:
     """Return a new call that acts with the identity of the caller who started a job. `now` is in Unix seconds.
 
     Raises Refused (InvalidCredentials, ExpiredToken) if the credentials are not valid any more; also Unavailable and

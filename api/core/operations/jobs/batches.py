@@ -197,9 +197,9 @@ class BatchPlanner:
                 return None
             return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
 
-        was_settled = readability.nodes.is_settled()
+        was_settled = readability.nodes.has_no_starting_daemons()
         verdicts = await readability.check_unreadable([*map(source_to_check, found.pairs)], acting.call.deadline)
-        if any(verdicts) and not (was_settled and readability.nodes.is_settled()):
+        if any(verdicts) and not (was_settled and readability.nodes.has_no_starting_daemons()):
             raise Unavailable("NoCopyReached", "the disks that store some of the objects are not responding yet")
         unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
         return found.truncated_to(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable

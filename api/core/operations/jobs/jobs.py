@@ -11,7 +11,7 @@ from api.core.access.principal import access_denied_error
 from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import commit, read
-from api.core.operations.jobs.actors import CallWithContext, make_starter, starter_identity
+from api.core.operations.jobs.actors import CallWithContext, build_job_starter, starter_identity
 from api.core.operations.jobs.batches import Batch, BatchPlanner
 from api.core.operations.listings import listing_deadline
 from api.core.operations.names import check_bucket_name
@@ -86,7 +86,7 @@ class Jobs:
         Raises Refused (NoSuchKey) if no key has the prefix, and the errors of `StartJob`. If a key in the first batch
         of a rename cannot be moved, raises the error of that key.
         """
-        call, starter = acting.call, make_starter(self._keyring, acting)
+        call, starter = acting.call, build_job_starter(self._keyring, acting)
         await self._authorize_scope(scope, acting)
         key = call.idempotency_key("StartJob", scope.bucket, "", scope)
         for _ in range(_ATOMIC_ATTEMPTS if scope.kind == "rename" else 0):
@@ -112,7 +112,7 @@ class Jobs:
         """Return the result of an earlier attempt of this rename, which may be the reason why its keys cannot be moved
         now. If there was no earlier attempt, raise Refused."""
         if key is not None:
-            command = RenamePrefix(scope, make_starter(self._keyring, acting), ())
+            command = RenamePrefix(scope, build_job_starter(self._keyring, acting), ())
             # SourceChanged means that no result is stored under the idempotency key.
             with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, acting.call, key)).job

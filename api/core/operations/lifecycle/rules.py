@@ -102,7 +102,7 @@ class Rules:
         Every key with an action due at `passed_ms` meets at least one condition. If there are too many conditions, they
         are merged into broader ones.
         """
-        found = [one for rule in self._under[prefix] for one in self._rule_conditions(rule, passed_ms)]
+        found = [one for rule in self._under[prefix] for one in self._listing_conditions_for_rule(rule, passed_ms)]
         if len(found) <= FILTER_CONDITIONS_MAX:
             return tuple(found)
         kinds = [[one for one in found if one.of == kind] for kind in ("current", "noncurrent", "marker")]
@@ -175,7 +175,7 @@ class Rules:
             if rule.upload_days
         )
 
-    def _rule_conditions(self, rule: _CompiledRule, passed_ms: int) -> Iterator[FilterCondition]:
+    def _listing_conditions_for_rule(self, rule: _CompiledRule, passed_ms: int) -> Iterator[FilterCondition]:
         def before_ms(days: int) -> int:
             """Return the time before which a version must have been created to be `days` days old. This is the inverse
             of `_due_after_days`."""

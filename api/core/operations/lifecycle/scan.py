@@ -118,7 +118,7 @@ async def scan_next_step(
     An object lock's retention counts as expired `locks_late_ms` after its date.
     """
     position = msgspec.msgpack.decode(cursor, type=_ScanPosition) if cursor else _ScanPosition()
-    return await _Scan(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
+    return await _LifecycleScanStep(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
 async def split_scan(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
@@ -141,7 +141,7 @@ async def split_scan(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes
     return tuple(map(msgspec.msgpack.encode, starts))
 
 
-class _Scan:
+class _LifecycleScanStep:
     def __init__(
         self, read: QueryRunner, bucket: str, rules: Rules, position: _ScanPosition, passed_ms: int, unlocked_ms: int
     ) -> None:

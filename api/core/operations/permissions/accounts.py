@@ -6,7 +6,7 @@ A grant to a principal that does not exist must be refused, because somebody els
 from dataclasses import dataclass
 
 from api.core.access.call import Call
-from api.core.access.identities import incarnation_of
+from api.core.access.identities import unique_entity_id
 from api.core.access.policies.document import Policy
 from api.core.access.policies.principals import is_reusable_name
 from api.core.access.principal import account_id
@@ -61,7 +61,7 @@ class Accounts:
                 entity = await self._find_by_arn(accounts[number], name, call)
                 found = entity is not None
                 if entity is not None:
-                    incarnations[name] = incarnation_of(entity)
+                    incarnations[name] = unique_entity_id(entity)
             else:
                 found = not number or number in accounts
             if not found:

@@ -83,7 +83,7 @@ class BucketAccess:
     async def _read_access_settings(self, bucket: str, call: Call) -> BucketAccessFound:
         """Read a bucket and its access settings. A cluster at feature level 1 has no such settings, and its members may
         not support the query."""
-        if self.authorizer.has_rules:
+        if self.authorizer.enforces_access_rules:
             return await self.buckets.get_access_settings(bucket, call)
         return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
 
@@ -227,7 +227,7 @@ class BucketAccess:
 
         Storing is refused at feature level 1, where members would keep the setting but not enforce it.
         """
-        if value is not None and not self.authorizer.has_rules:
+        if value is not None and not self.authorizer.enforces_access_rules:
             message = (
                 "policies, ACLs and other access rules need feature level 2; raise the level with `trilith level "
                 "--raise`"

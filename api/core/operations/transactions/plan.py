@@ -146,7 +146,7 @@ class TransactionPlan:
         described = replace(changes.metadata or kept, tags=kept.tags if changes.tags is None else changes.tags)
         choice = await self._resolve_encryption(name.bucket, step.new.encryption, call)
         new = NewObject(described, encryption=choice, storage_class=step.new.storage_class)
-        content = await self._unlock(source, call)
+        content = await self._open_source_content(source, call)
         shares, encryption = choice is None and source.properties.encryption is None, None
         if choice is not None and source.revision is not None and isinstance(content, UnlockedVersion):
             shares = may_share_chunks(content.found.version, None, choice, None)
@@ -177,11 +177,11 @@ class TransactionPlan:
             storage_class=new.storage_class,
         )
 
-    async def _unlock(self, source: PredictedSource, call: Call) -> UnlockedVersion | bytes:
+    async def _open_source_content(self, source: PredictedSource, call: Call) -> UnlockedVersion | bytes:
         if isinstance(found := source.content, bytes):
             return found
         check_not_archived(found, found.key)
-        return await self.operations.objects.unlock(found, found.key, None, call)
+        return await self.operations.objects.decrypt_object_key(found, found.key, None, call)
 
     async def _plan_write(
         self, number: int, step: Step, new: NewObject, content: UnlockedVersion | bytes, call: Call

@@ -107,7 +107,7 @@ class DriveClient(DirectClient):
     def try_other_shards(self, bucket: str, version: Version, /) -> bool:
         """Switch to a stricter check of a version's shards. Return False if a stricter check cannot change the
         result."""
-        return self._cached_reader(bucket, version.key, version.version_id).escalate_check()
+        return self._cached_reader(bucket, version.key, version.version_id).switch_to_stricter_shard_check()
 
     def _list_version_again(self, bucket: str, version: Version) -> list[Version]:
         return [one for one in self.versions(bucket, version.key) if one.version_id == version.version_id]
@@ -150,7 +150,7 @@ class _VersionReader:
         self._check = ShardCheck.NONE if found.has_md5_etag or found.is_verified_on_read else ShardCheck.HASHES
         self._cursor: RangeReader | None = None
 
-    def escalate_check(self) -> bool:
+    def switch_to_stricter_shard_check(self) -> bool:
         can_help = self.object.has_spare_shards or self._may_have_opaque_etag
         if self._check == ShardCheck.HASHES or not can_help:
             return False

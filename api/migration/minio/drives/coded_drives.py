@@ -135,7 +135,9 @@ class _ErasureSet:
             raise Corrupt("Unreadable", f"cannot list MinIO's drives {', '.join(unlisted)}")
         for name in set[str]().union(*listed.values()):
             lacking = sum(name not in listed[drive] for drive in self._healed_drives if drive in listed)
-            is_leftover = self._is_leftover(sum(name in names for names in listed.values()), lacking)
+            is_leftover = self._is_unacknowledged_write_leftover(
+                sum(name in names for names in listed.values()), lacking
+            )
             yield (
                 name,
                 not is_leftover or bool(self.read_key(f"{MINIO_SYSTEM_FOLDER}/buckets/{name}/.metadata.bin").versions),
@@ -157,7 +159,10 @@ class _ErasureSet:
                 faults[drive] = describe_file_error(error)
         if faults and (
             self.may_miss_writes(len(faults))
-            or not (votes or self._is_leftover(len(faults), self._count_drives_lacking(path, faults)))
+            or not (
+                votes
+                or self._is_unacknowledged_write_leftover(len(faults), self._count_drives_lacking_key(path, faults))
+            )
         ):
             return make_damaged_key("", next(iter(faults.values())))
         versions = [found for states in votes.values() if (found := self._vote_on_version(path, states, faults))]
@@ -178,16 +183,18 @@ class _ErasureSet:
             ]
             return replace(version, shards=(*agreeing, *spare))
         holders = [shard.drive for _, shards in states for shard in shards]
-        if self._is_leftover(len(holders), self._count_drives_lacking(path, [*holders, *faults])):
+        if self._is_unacknowledged_write_leftover(
+            len(holders), self._count_drives_lacking_key(path, [*holders, *faults])
+        ):
             return None
         reason = f"only {len(agreeing)} of {self._size} drives agree on this version, and "
         reason += "equally many drives have different metadata" if is_tie else f"at least {needed} must agree"
         return replace(version, damage=reason + "".join(f" ({fault})" for fault in [*faults.values()][:1]))
 
-    def _count_drives_lacking(self, path: str, others: Iterable[Drive]) -> int:
+    def _count_drives_lacking_key(self, path: str, others: Iterable[Drive]) -> int:
         return sum(drive.exists(path.partition("/")[0]) for drive in {*self._healed_drives}.difference(others))
 
-    def _is_leftover(self, having: int, lacking: int) -> bool:
+    def _is_unacknowledged_write_leftover(self, having: int, lacking: int) -> bool:
         return 2 * lacking >= self._size and lacking > having
 
 

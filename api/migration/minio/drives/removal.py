@@ -44,16 +44,16 @@ class MoveJournal(msgspec.Struct, frozen=True):
     lost: dict[str, int] = {}
 
 
-def is_closed_to_minio(drive: Path) -> bool:
+def is_minio_locked_out(drive: Path) -> bool:
     """Return whether a takeover has replaced the drive's `format.json`, so that MinIO rejects the drive. Raises OSError
     if the file cannot be read."""
     return (drive / FORMAT_FILE).read_bytes() == CLOSED_FORMAT_CONTENT
 
 
-def close_drives_to_minio(drives: Iterable[Path]) -> None:
+def lock_minio_out_of_drives(drives: Iterable[Path]) -> None:
     """Replace each `format.json` so that MinIO rejects the drives, and wait until a running MinIO has noticed. Raises
     OSError if a file cannot be written."""
-    still_open = [drive for drive in drives if not is_closed_to_minio(drive)]
+    still_open = [drive for drive in drives if not is_minio_locked_out(drive)]
     for drive in still_open:
         write_file(drive / ORIGINAL_FORMAT_FILE, (drive / FORMAT_FILE).read_bytes())
         status = (drive / FORMAT_FILE).stat()
@@ -63,11 +63,11 @@ def close_drives_to_minio(drives: Iterable[Path]) -> None:
     time.sleep(_MINIO_REREAD_WAIT_S if still_open else 0)
 
 
-def reopen_drives_to_minio(drives: Iterable[Path]) -> None:
+def restore_minio_access_to_drives(drives: Iterable[Path]) -> None:
     """Restore each drive's original `format.json`, so that MinIO accepts the drives again. Raises OSError if that
     fails."""
     for drive in drives:
-        if is_closed_to_minio(drive):
+        if is_minio_locked_out(drive):
             (drive / ORIGINAL_FORMAT_FILE).replace(drive / FORMAT_FILE)
             Disk().sync_directory(drive / MINIO_SYSTEM_FOLDER)
 
@@ -103,7 +103,7 @@ def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
     # Repeat the removals only if MinIO is still locked out of all drives. Otherwise MinIO may have written the same
     # keys again.
-    if all(is_closed_to_minio(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
+    if all(is_minio_locked_out(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
         for journal in {one.versions: one for one in journals if one.files}.values():
             _remove_journal_paths(drives, journal)
     return max(journals, key=lambda one: one.versions, default=None)

@@ -39,7 +39,7 @@ _BLOCK_BYTES = 4 * KIB
 
 
 @dataclass(slots=True)
-class BucketSurvey:
+class BucketScanTotals:
     """The number and total size of the readable versions and delete markers in a bucket."""
 
     name: str
@@ -48,7 +48,7 @@ class BucketSurvey:
 
 
 @dataclass(slots=True)
-class Survey:
+class DriveScanResult:
     """The result of a walk over MinIO's files. A version's size is the number of bytes that a client downloads.
 
     * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never erasure-codes.
@@ -63,7 +63,7 @@ class Survey:
     * `headers_left_out` has an example object for each header that is not copied.
     """
 
-    buckets: list[BucketSurvey] = field(default_factory=list)
+    buckets: list[BucketScanTotals] = field(default_factory=list)
     small_bytes: int = 0
     inline_bytes: int = 0
     large_parts: int = 0
@@ -116,19 +116,19 @@ class Survey:
         self._sum += int.from_bytes(blake3(ascii(values).encode()).digest(16))
 
 
-def survey_volume(
+def scan_minio_drives(
     volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: ListingCache | None = None
-) -> Survey:
+) -> DriveScanResult:
     """Walk `buckets` (by default all) on MinIO's drives, fill `listings`, and return the results.
 
     Raises Refused (CannotRead) if this process cannot read the files, Refused (CannotRecord) if a temporary file cannot
     be written, and Corrupt (Unreadable) if too many drives cannot be listed.
     """
-    found = Survey(notes=[*volume.layout.notes], listings=listings)
+    found = DriveScanResult(notes=[*volume.layout.notes], listings=listings)
     for name in () if buckets else volume.buckets(leftovers=True):
         found.notes.append(f"{name}: skipped a leftover folder that most drives lack; MinIO does not serve it either")
     for name in buckets or volume.buckets():
-        versions = _survey_bucket(found, volume, name)
+        versions = _scan_bucket(found, volume, name)
         if listings:
             listings.put(name, versions)
         else:
@@ -162,7 +162,7 @@ def compute_fingerprint(volume: Volume) -> str:
     Raises Refused (CannotRead) if this process may not read the files, and Corrupt (Unreadable) if too many drives
     cannot be listed.
     """
-    return survey_volume(volume, users=False).fingerprint
+    return scan_minio_drives(volume, users=False).fingerprint
 
 
 def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
@@ -179,7 +179,7 @@ def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tup
     here = {name.lower(): name for name in (*DOCUMENTS, *plan.policies)}
     for issuer in openid_settings(MinioVariables(volume.variables, stored))["oidc"]:
         for name in issuer.get("policies", ()):
-            if (meant := here.get(name.lower())) and (meant != name or plan.is_missing(name)):
+            if (meant := here.get(name.lower())) and (meant != name or plan.is_policy_missing_in_minio(name)):
                 why = (
                     f"in Trilith that name refers to the policy {meant}, which these users do not have in MinIO; "
                     "correct the setting"
@@ -187,8 +187,8 @@ def _find_risky_sign_in_settings(volume: Volume, plan: UserPlan) -> Iterator[tup
                 yield f"the role policy {name} of {issuer['issuer']}", why
 
 
-def _survey_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
-    found.buckets.append(BucketSurvey(name))
+def _scan_bucket(found: DriveScanResult, volume: Volume, name: str) -> Iterator[Version]:
+    found.buckets.append(BucketScanTotals(name))
     if reason := bucket_name_error(name):
         found.losses.add(name, f"the bucket's name is not valid in S3: {reason}")
     try:
@@ -202,7 +202,7 @@ def _survey_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version
         found.losses.add(f"settings of {name}", error.message)
     ignored: dict[str, tuple[int, str]] = {}
     for key in volume.drives.walk_keys(name):
-        yield from _survey_key(found, volume, found.buckets[-1], key)
+        yield from _scan_key(found, volume, found.buckets[-1], key)
         if key.ignored:
             count, example = ignored.get(key.ignored, (0, key.name))
             ignored[key.ignored] = count + 1, example
@@ -211,7 +211,7 @@ def _survey_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version
         found.notes.append(f"{name}: skipped {what} at {example}{more}; MinIO does not serve them either")
 
 
-def _survey_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
+def _scan_key(found: DriveScanResult, volume: Volume, bucket: BucketScanTotals, key: StoredKey) -> Iterator[Version]:
     contents, stays = list[MinioObject](), bucket.name in found.losses.first
     for stored in key.versions:
         is_dated = bool(stored.coding) or "etag" not in stored.metadata
@@ -241,7 +241,7 @@ def _survey_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: Stored
         found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # one metadata file per drive
 
 
-def _count_freed_bytes(found: Survey, content: MinioObject) -> None:
+def _count_freed_bytes(found: DriveScanResult, content: MinioObject) -> None:
     stored = content.stored
     needed = stored.coding.data if stored.coding else 1
     freed = sum(part.stored_bytes for part in stored.parts) * len(stored.shards) // needed
@@ -251,7 +251,7 @@ def _count_freed_bytes(found: Survey, content: MinioObject) -> None:
         found.freed_large += freed
 
 
-def _count_content_sizes(found: Survey, content: MinioObject, stored_bytes: int) -> None:
+def _count_content_sizes(found: DriveScanResult, content: MinioObject, stored_bytes: int) -> None:
     size = content.size
     found.small_bytes += size if size < MIB else 0
     found.large_parts += len(content.part_sizes) if size >= MIB else 0

@@ -4,12 +4,12 @@ bucket policies refer to them."""
 from collections.abc import Callable
 from typing import NamedTuple
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.migration.importing.report import Report, ReportedItems
 from api.migration.importing.run import BucketPlan, Options, Plan, run_import
 from api.migration.minio.drives.client import make_volume_source
-from api.migration.minio.drives.survey import Survey
+from api.migration.minio.drives.survey import DriveScanResult
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.users.creation import UserImporter
@@ -31,11 +31,11 @@ class VolumeImportResult(NamedTuple):
     created: dict[str, int]
 
 
-def import_surveyed_volume(
+def import_scanned_drives(
     volume: Volume,
-    found: Survey,
-    access: Access,
-    operator: Access,
+    found: DriveScanResult,
+    access: ConnectionSettings,
+    operator: ConnectionSettings,
     options: Options,
     report: Report,
     *,
@@ -51,7 +51,7 @@ def import_surveyed_volume(
     Raises errors that are not specific to one object or user: the cluster is unavailable or full, or MinIO's files may
     not be read.
     """
-    notes, losses, created = _add_named_key(volume, operator), dict(found.losses.first), {}
+    notes, losses, created = _create_kms_key_like_minio(volume, operator), dict(found.losses.first), {}
     if root is not None:
         users = plan_users(volume, root)
         creation = UserImporter(users, access, operator)
@@ -77,7 +77,7 @@ def import_surveyed_volume(
     return VolumeImportResult(lost, [*report.not_copied, *report.differences], report.read_twice, created)
 
 
-def _add_named_key(volume: Volume, operator: Access) -> list[str]:
+def _create_kms_key_like_minio(volume: Volume, operator: ConnectionSettings) -> list[str]:
     """Create an encryption key with the name of MinIO's master key. Every user may use it, as in MinIO. Return a report
     line if the cluster refuses."""
     if not (name := volume.master_key.name):

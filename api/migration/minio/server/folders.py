@@ -24,7 +24,7 @@ from cluster.local.hosts import is_this_host
 from cluster.local.owner import owner_to_switch_to
 from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.supervisor import RUN_NAME
-from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, minio_may_have_run, outer_folder
+from cluster.local.takeover import MINIO_NAME, cluster_folder, enclosing_minio_folder, has_cluster, minio_may_have_run
 from cluster.twin_files import disks_below
 from cluster.work_folder import INNER_NAME
 
@@ -37,7 +37,7 @@ def expand_folder_arguments(arguments: Iterable[str]) -> list[Path]:
     """Expand folder arguments such as `/data{1...4}` into absolute paths. Raises Refused (BadFolder) if the folders are
     invalid, overlap or are too many."""
     names = islice(chain.from_iterable(map(expand_ranges, arguments)), HOST_DISKS_MAX + 1)
-    folders = [outer_folder(_resolve_path_with_timeout(name)) for name in _paths_from_urls([*names])]
+    folders = [enclosing_minio_folder(_resolve_path_with_timeout(name)) for name in _paths_from_urls([*names])]
     if len(folders) > HOST_DISKS_MAX:
         raise Refused("BadFolder", f"too many folders: a host can have at most {HOST_DISKS_MAX}")
     for folder in folders:
@@ -132,7 +132,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
     owners: dict[Path, int] = {}
 
     def record_owner(folder: Path) -> None:
-        folder = folder if os.path.exists(folder) else outer_folder(folder)
+        folder = folder if os.path.exists(folder) else enclosing_minio_folder(folder)
         owner = owner_to_switch_to(folder)
         # Skip an empty, world-writable volume.
         if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):
@@ -140,7 +140,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
 
     for access in [DriveAccess().start(partial(record_owner, one)) for one in folders if os.geteuid() == 0]:
         access.wait(HANG_TIMEOUT_S)
-    candidates = (one if one in owners else outer_folder(one) for one in folders)
+    candidates = (one if one in owners else enclosing_minio_folder(one) for one in folders)
     found = {
         one: uid for one in candidates if (uid := owners.get(one, 0)) not in _STANDARD_USER_IDS and passwd_entry(uid)
     }
@@ -156,7 +156,7 @@ def find_unmanaged_subfolders(config: Config, folders: Sequence[Path]) -> tuple[
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
     own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
-    for folder in map(outer_folder, folders):
+    for folder in map(enclosing_minio_folder, folders):
         is_minios = folder not in folders and os.path.exists(folder / MINIO_NAME)
         if is_minios or folder in own:  # a disk from `trilith disk add` occupies its entire folder
             continue

@@ -14,7 +14,7 @@ from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
 from cluster.identity import Credentials, read_credentials, write_credentials
 from cluster.limits import MIB, Limits
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.key_files import accepted_secrets_file, is_retired_secret
 from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
@@ -58,7 +58,7 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
     current = read_credentials(file := config.path(config.identity.credentials))
     if has_placeholder(secret := key.secret_key):
         yield "warning: the root password looks like an unexpanded variable, so it is easy to guess"
-    if secret != current.secret_key and not is_open_to_hosts(config) and is_retired_secret(config, secret):
+    if secret != current.secret_key and not is_reachable_by_other_hosts(config) and is_retired_secret(config, secret):
         secret = current.secret_key
         yield (
             "warning: the given root password is not used, because `trilith key rotate-root` has replaced it. Set "
@@ -66,7 +66,7 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
             "or to a new password"
         )
     wanted = Credentials(key.access_key, secret, "" if key.access_key == current.account_id else current.account_id)
-    if wanted != current and is_open_to_hosts(config):
+    if wanted != current and is_reachable_by_other_hosts(config):
         yield (
             "the given root key is ignored, because all hosts share the same root key; to change it, "
             "run `trilith key rotate-root`"

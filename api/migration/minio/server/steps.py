@@ -41,7 +41,7 @@ def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
             after = page.get("next")
 
 
-def store_targets(targets: dict[str, TargetFields], config: Config, endpoints: Endpoints) -> None:
+def store_notification_targets(targets: dict[str, TargetFields], config: Config, endpoints: Endpoints) -> None:
     """Create the notification targets, or update them if they exist. Raises TrilithError if a request fails."""
     with Client(local_root_access(config, endpoints.operator)) as client:
         for name, target in targets.items():
@@ -69,7 +69,7 @@ def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config,
             folder.rmdir()
 
 
-def add_named_key(name: str, config: Config, endpoints: Endpoints) -> None:
+def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -> None:
     """Create an encryption key with the name in MINIO_KMS_SECRET_KEY. Every user may use it, as in MinIO."""
     try:
         with Client(local_root_access(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):

@@ -3,7 +3,7 @@
 from typing import Any, NamedTuple
 
 from api.migration.minio.drives.listed import ListingCache
-from api.migration.minio.drives.survey import Survey, survey_volume
+from api.migration.minio.drives.survey import DriveScanResult, scan_minio_drives
 from api.migration.minio.drives.volume import Volume
 from api.operator.minio.config.guards import find_unsupported_protections
 from api.operator.minio.config.settings import settings_from_variables
@@ -12,23 +12,23 @@ from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import TrilithError
 
 
-class TakeoverFindings(NamedTuple):
+class MinioDataAndSettings(NamedTuple):
     """What was read from MinIO's drives before Trilith takes over their data.
 
     `stored` contains the settings made with `mc admin config`, as variables. `settings` and `targets` are derived from
     `stored` and from MinIO's environment variables.
     """
 
-    survey: Survey
+    survey: DriveScanResult
     settings: dict[str, Any]
     targets: dict[str, TargetFields]
     stored: dict[str, str]
 
 
-def examine_volume(volume: Volume, listings: ListingCache | None = None) -> TakeoverFindings:
-    """Scan the objects on MinIO's drives, and read MinIO's configuration. Raises the errors of `survey_volume`, and
+def read_minio_data_and_settings(volume: Volume, listings: ListingCache | None = None) -> MinioDataAndSettings:
+    """Scan the objects on MinIO's drives, and read MinIO's configuration. Raises the errors of `scan_minio_drives`, and
     Refused (BadConfig) if a setting has an invalid value."""
-    found, stored = survey_volume(volume, listings=listings), {}
+    found, stored = scan_minio_drives(volume, listings=listings), {}
     try:
         stored = volume.read_config()
     except TrilithError as error:
@@ -40,4 +40,4 @@ def examine_volume(volume: Volume, listings: ListingCache | None = None) -> Take
         stored.pop(name, None)
     if unused := [name for name in variables.unused if name in stored]:
         found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
-    return TakeoverFindings(found, settings, targets, stored)
+    return MinioDataAndSettings(found, settings, targets, stored)

@@ -18,7 +18,12 @@ from api.migration.importing.buckets import KeyComparison, SourceRemover
 from api.migration.importing.listing import Version
 from api.migration.minio.drives.layout import FORMAT_FILE
 from api.migration.minio.drives.listed import make_listing_entry
-from api.migration.minio.drives.removal import MoveJournal, close_drives_to_minio, remove_batch, reopen_drives_to_minio
+from api.migration.minio.drives.removal import (
+    MoveJournal,
+    lock_minio_out_of_drives,
+    remove_batch,
+    restore_minio_access_to_drives,
+)
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.server.ranges import expand_ranges
 from api.migration.minio.takeover.plan import FileSystemSpace
@@ -104,10 +109,10 @@ class MinioKeyRemover(SourceRemover):
         if self.journal is not None:
             return self.journal
         try:
-            close_drives_to_minio(self._drives)
+            lock_minio_out_of_drives(self._drives)
             self._require_unchanged()
         except BaseException:
-            reopen_drives_to_minio(self._drives)
+            restore_minio_access_to_drives(self._drives)
             raise
         self.journal = MoveJournal()
         remove_batch(self._drives, self.journal)

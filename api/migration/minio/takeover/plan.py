@@ -20,10 +20,10 @@ from typing import Self
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import ReportedItems
 from api.migration.minio.server.settings import initial_limits
-from api.migration.minio.takeover.findings import TakeoverFindings
+from api.migration.minio.takeover.findings import MinioDataAndSettings
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, find_hidden_clusters, outer_folder
+from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, enclosing_minio_folder, find_hidden_clusters
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of
 from cluster.work_folder import INNER_NAME
@@ -81,7 +81,7 @@ class FileSystemSpace:
         return self.needed + self.reserve <= self.free
 
     def __str__(self) -> str:
-        names = ", ".join(str(outer_folder(one)) for one in self.folders)
+        names = ", ".join(str(enclosing_minio_folder(one)) for one in self.folders)
         needed, free, reserve = map(human_bytes, (self.needed, self.free, self.reserve))
         lack = "" if self.fits else f", so {human_bytes(self.needed + self.reserve - self.free)} are missing"
         return f"{needed} needed, plus a reserve of {reserve}, and {free} free in {names}{lack}"
@@ -116,7 +116,7 @@ class TakeoverPlan:
     copy, whose originals a move would free immediately. All methods raise OSError if a drive cannot be inspected.
     """
 
-    findings: TakeoverFindings
+    findings: MinioDataAndSettings
     folders: Sequence[Path]
     storage: Redundancy
     moves: bool
@@ -124,7 +124,7 @@ class TakeoverPlan:
 
     @classmethod
     def from_findings(
-        cls, findings: TakeoverFindings, folders: Sequence[Path], copies: int | None, *, moves: bool
+        cls, findings: MinioDataAndSettings, folders: Sequence[Path], copies: int | None, *, moves: bool
     ) -> Self:
         return cls(findings, folders, choose_redundancy(findings.survey.dominant_coding, len(folders), copies), moves)
 
@@ -141,7 +141,7 @@ class TakeoverPlan:
         found, storage, folders, limits = self.findings.survey, self.storage, self.folders, limits or self.limits
         small, large = self._estimate_stored_bytes()
         rows = _ROW_COPIES * (found.objects * _ROW_BYTES + found.inline_bytes)
-        of_minio = [one for one in folders if os.path.exists(outer_folder(one) / MINIO_NAME)]
+        of_minio = [one for one in folders if os.path.exists(enclosing_minio_folder(one) / MINIO_NAME)]
         existing = {folder: next(one for one in (folder, *folder.parents) if one.exists()) for folder in folders}
         usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
         groups = defaultdict[object, list[Path]](list)
@@ -236,7 +236,7 @@ def _folder_disk_usage(folder: Path) -> int:
     return sum(os.lstat(file).st_blocks * 512 for file in files)
 
 
-def refuse_partial_volume(given: Iterable[Path]) -> None:
+def require_no_objects_in_other_cluster(given: Iterable[Path]) -> None:
     """Check that the folders contain all of MinIO's objects. Raises Refused (FolderNotEmpty) if some objects are in a
     Trilith cluster that the takeover would not use."""
     for folder in given:

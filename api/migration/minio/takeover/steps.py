@@ -14,7 +14,7 @@ A move (`api.migration.minio.takeover.move`) performs the check of step 5 before
 After a finished copy, this code runs again only if MinIO may have run in the meantime. It then only compares MinIO's
 data with the state that was copied.
 
-`hold_ports_with_503` holds the server's ports during a takeover. It uses a separate process, so that the copy does not
+`serve_503_on_ports` holds the server's ports during a takeover. It uses a separate process, so that the copy does not
 delay liveness checks. After the takeover, the server binds the ports again itself, so they briefly refuse connections,
 as during any start.
 """
@@ -57,30 +57,30 @@ from api.migration.minio.drives.listed import ListingCache
 from api.migration.minio.drives.removal import (
     MoveJournal,
     buckets_with_files,
-    close_drives_to_minio,
+    lock_minio_out_of_drives,
     remove_empty_buckets,
-    reopen_drives_to_minio,
     replay_removal_journals,
+    restore_minio_access_to_drives,
 )
-from api.migration.minio.drives.survey import Survey, compute_fingerprint
+from api.migration.minio.drives.survey import DriveScanResult, compute_fingerprint
 from api.migration.minio.drives.volume import Volume
-from api.migration.minio.drives.volume_import import VolumeImportResult, import_surveyed_volume
-from api.migration.minio.server.steps import store_targets
+from api.migration.minio.drives.volume_import import VolumeImportResult, import_scanned_drives
+from api.migration.minio.server.steps import store_notification_targets
 from api.migration.minio.takeover.child import run_in_child_process
-from api.migration.minio.takeover.findings import TakeoverFindings, examine_volume
+from api.migration.minio.takeover.findings import MinioDataAndSettings, read_minio_data_and_settings
 from api.migration.minio.takeover.move import STOP_MINIO_ADVICE, MinioKeyRemover, require_minio_stopped
 from api.migration.minio.takeover.plan import (
     TakeoverPlan,
     describe_losses,
     format_section,
     is_move_requested,
-    refuse_partial_volume,
     require_losses_accepted,
     require_minio_changes_accepted,
+    require_no_objects_in_other_cluster,
 )
 from api.migration.minio.takeover.read_back import verify_copies_are_redundant
 from api.operator.minio.config.stored import write_stored_variables
-from api.runtime.server.certificates import Certificate
+from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.sockets import bind
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
@@ -138,7 +138,7 @@ class Takeover:
         os.environ.pop("NOTIFY_SOCKET", None)  # the temporary host must not report readiness to systemd
         shape = self.spec.shape()
         listens = join_listen(shape.listen, shape.port), join_listen(shape.admin_listen, shape.admin_port)
-        with hold_ports_with_503(listens, self.certificate) as self._show_percent, ListingCache() as self._listings:
+        with serve_503_on_ports(listens, self.certificate) as self._show_percent, ListingCache() as self._listings:
             fields = {} if any(map(has_cluster, self.spec.folders)) else self._plan_new_cluster()
             with open_folders(
                 self.spec, lambda empty: self.create(empty, **(fields or self._plan_new_cluster()))
@@ -154,21 +154,21 @@ class Takeover:
         return Volume(self.minio_folders, self.variables)
 
     @cached_property
-    def _findings(self) -> TakeoverFindings:
+    def _findings(self) -> MinioDataAndSettings:
         print_message(f"reading MinIO's data in {shlex.join(map(str, self.minio_folders))}")
         self._stamps, self._file_metadata_hash = (
             minio_activity_times(self.minio_folders),
             hash_file_metadata(self.minio_folders),
         )
-        return examine_volume(self._volume, self._listings)
+        return read_minio_data_and_settings(self._volume, self._listings)
 
     @property
-    def _survey(self) -> Survey:
+    def _survey(self) -> DriveScanResult:
         return self._findings.survey
 
     def _plan_new_cluster(self) -> dict[str, Any]:
         """Print and check the plan, and return the configuration fields for the new cluster."""
-        refuse_partial_volume(self.minio_folders)
+        require_no_objects_in_other_cluster(self.minio_folders)
         for path in self.spec.folders:
             require_write_permission(path)
         moves = bool(is_move_requested())
@@ -199,11 +199,11 @@ class Takeover:
     def _copy_or_move_data(self, folders: FolderSet, state: TakeoverConfig) -> None:
         drives, asks_move = self._volume.layout.folders, is_move_requested()
         if (earlier := replay_removal_journals(drives)) is None:
-            reopen_drives_to_minio(drives)
+            restore_minio_access_to_drives(drives)
             self._require_same_fingerprint(self._survey.fingerprint, state)
         else:
             require_minio_stopped(drives)
-            close_drives_to_minio(drives)
+            lock_minio_out_of_drives(drives)
             print_message(
                 f"resuming the move; {plural(earlier.versions, 'version')} ({human_bytes(earlier.bytes)}) already moved"
             )
@@ -222,18 +222,18 @@ class Takeover:
             working = [one.path for one in folders.used_folders if not one.problem]
             spaces = dataclasses.replace(planned, folders=working).space_by_file_system(config.limits)
             safe = partial(self._verify_copies, folders)
-            unchanged = partial(self._require_unchanged, state)
+            unchanged = partial(self._require_minio_unchanged, state)
             self._move = MinioKeyRemover(self._volume, earlier, spaces, self._survey.bytes, safe, unchanged)
         outcome = self._copy_on_private_ports(folders)
         if self._move is None:
-            self._require_unchanged(state)
+            self._require_minio_unchanged(state)
         self._finish(folders, replace(state, stamps=self._stamps), outcome)
 
     def _verify_copies(self, folders: FolderSet, bucket: str, keys: Sequence[str]) -> None:
         working = [one in folders.used_folders and not one.problem for one in folders.folders]
         verify_copies_are_redundant(load(folders.base / FILE_NAME), bucket, keys, working)
 
-    def _require_unchanged(self, state: TakeoverConfig) -> None:
+    def _require_minio_unchanged(self, state: TakeoverConfig) -> None:
         """Check that MinIO has not changed its data since the takeover scanned it, and is not running. Raises Refused
         (MinioChanged) otherwise."""
         print_message("checking that MinIO's data has not changed during the takeover")
@@ -288,11 +288,11 @@ class Takeover:
                     print_message(f"{'moving' if self._move else 'copying'}: {line}")
 
         show(f"0 of {plural_with_commas(found.objects, 'object')}")
-        store_targets(self._findings.targets, config, endpoints)
+        store_notification_targets(self._findings.targets, config, endpoints)
         access, operator = local_root_access(config, endpoints.object), local_root_access(config, endpoints.operator)
         options = Options(record=Path(config.home, RECORD_NAME), small_jobs=JOBS_MAX, mover=self._move)
         with show_progress(report, SourceTotals(found.objects, found.bytes, is_known=True), show, 1.0):
-            outcome = import_surveyed_volume(
+            outcome = import_scanned_drives(
                 self._volume,
                 found,
                 access,
@@ -398,13 +398,13 @@ def _abort_uploads(client: S3Client, bucket: str) -> None:
 
 
 @contextmanager
-def hold_ports_with_503(listens: Iterable[str], certificate: tuple[str, str] | None) -> Iterator[Callable[[int], None]]:
+def serve_503_on_ports(listens: Iterable[str], certificate: tuple[str, str] | None) -> Iterator[Callable[[int], None]]:
     """Respond with 503 on the server's ports during the `with` block, and yield a function that sets the progress
     percentage in the responses.
 
     Raises Refused (CannotListen) if a port cannot be bound, and Refused (BadKeys) if the certificate is invalid.
     """
-    tls = Certificate(*certificate).context if certificate else None
+    tls = ReloadingCertificate(*certificate).context if certificate else None
     with mmap.mmap(-1, 1) as percent, ExitStack() as running:
         with ExitStack() as bound:
             sockets = [bound.enter_context(bind(listen, shared=False)) for listen in listens]

@@ -13,14 +13,14 @@ from dataclasses import replace
 from functools import partial
 from urllib.parse import quote, unquote
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.client.s3 import S3Client, call_iam, guess_root_element
-from api.core.access.external import name_from_stand_in_path
+from api.core.access.external import external_name_from_iam_path
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, DISABLING_POLICY
 from api.core.access.policies.document import parse
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN, ROOT_KEYS_PATH
-from api.migration.minio.users.external import StandIn
+from api.migration.minio.users.external import ExternalIdentityPlaceholder
 from api.migration.minio.users.plan import PlannedKey, UserPlan
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
@@ -37,7 +37,7 @@ class UserImporter:
     """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are recorded in the plan
     as not imported (`losses`)."""
 
-    def __init__(self, plan: UserPlan, access: Access, operator: Access) -> None:
+    def __init__(self, plan: UserPlan, access: ConnectionSettings, operator: ConnectionSettings) -> None:
         self._plan, self._export, self._access = plan, plan.export, access
         self._client, self._operator = S3Client(access, service="iam"), Client(operator)
         self._arns = {name: _BUILT_IN_ARN_PREFIX + name for name in plan.built_in}
@@ -189,7 +189,7 @@ class UserImporter:
         """
         plan = self._plan
         for name, one in plan.stand_ins.items():
-            what = f"{one.kind.lower()} {name_from_stand_in_path(one.path)}"
+            what = f"{one.kind.lower()} {external_name_from_iam_path(one.path)}"
             if not self._try_create(what, partial(self._create_external_identity, name, one, what)):
                 plan.withhold_access_keys([name], "was not imported")
                 plan.record_missing_policies(
@@ -199,7 +199,7 @@ class UserImporter:
             if lost := [policy for policy in policies if f"policy {policy}" in plan.losses]:
                 plan.withhold_access_keys([name], f"has the policy {lost[0]}, which was not imported")
 
-    def _create_external_identity(self, name: str, one: StandIn, what: str) -> None:
+    def _create_external_identity(self, name: str, one: ExternalIdentityPlaceholder, what: str) -> None:
         """Create the local user or group that represents one external identity, and attach its policies.
 
         External users sign in without an access key, so withholding keys would not stop them. The user or group is
@@ -269,7 +269,7 @@ class UserImporter:
             ) from None
 
 
-def _fetch_account_id(access: Access) -> str:
+def _fetch_account_id(access: ConnectionSettings) -> str:
     """Return the account id of an access key. Raises Refused if the key is invalid."""
     with S3Client(access, service="sts") as client:
         answer = client.send_bytes(

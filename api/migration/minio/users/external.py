@@ -3,13 +3,19 @@ I/O."""
 
 from typing import Literal, NamedTuple
 
-from api.core.access.external import ExternalUser, LdapUser, stand_in_name, stand_in_path, web_user_from_claims
+from api.core.access.external import (
+    ExternalUser,
+    LdapUser,
+    iam_name_for_external,
+    iam_path_for_external,
+    web_user_from_claims,
+)
 from api.migration.minio.users.export import ExportedKey, IamExport
 from cluster.errors import Refused
 from cluster.oidc import minio_role_name
 
 
-class StandIn(NamedTuple):
+class ExternalIdentityPlaceholder(NamedTuple):
     """The local user or group that represents an LDAP DN or an OpenID Connect user. `policies` is None if MinIO's list
     of its policies cannot be read."""
 
@@ -18,18 +24,19 @@ class StandIn(NamedTuple):
     policies: tuple[str, ...] | None = ()
 
 
-def plan_ldap_identities(export: IamExport) -> dict[str, StandIn]:
+def plan_ldap_identities(export: IamExport) -> dict[str, ExternalIdentityPlaceholder]:
     """Return the local user or group for each LDAP DN that has policies, by name. A DN is recognized by the `=` that it
     contains."""
-    found: dict[str, StandIn] = {}
+    found: dict[str, ExternalIdentityPlaceholder] = {}
     mappings = {"user": export.user_policies, "external user": export.external, "group": export.group_policies}
     for title, mapping in mappings.items():
         prefix = f"policies of {title} "
         unreadable = dict.fromkeys(what.removeprefix(prefix) for what in export.unreadable if what.startswith(prefix))
         for dn, policies in {**mapping, **unreadable}.items():
             if "=" in dn and policies != () and dn not in export.users and dn not in export.groups:
-                new = StandIn("Group" if title == "group" else "User", stand_in_path(dn))
-                before = found.get(name := stand_in_name(dn), new).policies  # merge with other spellings of the DN
+                new = ExternalIdentityPlaceholder("Group" if title == "group" else "User", iam_path_for_external(dn))
+                # Merge with other spellings of the DN.
+                before = found.get(name := iam_name_for_external(dn), new).policies
                 found[name] = new._replace(policies=None if before is None or policies is None else before + policies)
     return found
 

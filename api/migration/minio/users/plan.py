@@ -20,15 +20,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from api.client.s3 import server_reason_of
-from api.core.access.external import ExternalUser, WebUser, encode_user, stand_in_name, stand_in_path
+from api.core.access.external import ExternalUser, WebUser, encode_user, iam_name_for_external, iam_path_for_external
 from api.core.access.policies.document import parse
 from api.core.access.policies.minio import as_list, has_deny, is_administrator, mark_as_minio, unknown_actions
 from api.core.access.policies.minio_imports import describe_differences, drop_ignored_actions
 from api.migration.minio.users.export import ExportedKey, IamExport
-from api.migration.minio.users.external import StandIn, external_user_of_key, plan_ldap_identities
+from api.migration.minio.users.external import ExternalIdentityPlaceholder, external_user_of_key, plan_ldap_identities
 from api.migration.minio.users.in_force import select_effective_records
 from cluster.errors import UNDECODABLE, Refused
-from cluster.identity import Credentials, invalid_key
+from cluster.identity import Credentials, why_credentials_invalid
 
 _BUILT_IN_POLICY_ACTIONS = {
     "consoleAdmin": "admin:* kms:* s3:*",
@@ -94,7 +94,7 @@ class UserPlan:
             with self.record_refusal_as_loss(f"key {name}"):
                 self._plan_key(name, key)
         self._plan_groups()
-        self._withhold_keys_lacking_deny()
+        self._drop_keys_of_users_missing_a_deny()
         for difference, names in self._policies_by_difference.items():
             title = f"permissions granted by {', '.join(names)}"
             self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
@@ -110,7 +110,7 @@ class UserPlan:
         )
         return [name for name in lost if name in _BUILT_IN_POLICY_ACTIONS or self.may_deny(name)]
 
-    def is_missing(self, policy: str) -> bool:
+    def is_policy_missing_in_minio(self, policy: str) -> bool:
         """Return whether MinIO has no policy with exactly this name."""
         return policy not in {*self.export.policies, *_BUILT_IN_POLICY_ACTIONS, *self._unreadable_names("policy ")}
 
@@ -226,12 +226,14 @@ class UserPlan:
 
     def _plan_external_user(self, user: ExternalUser) -> str:
         """Plan the local user that represents an external user, and return its name."""
-        self.stand_ins.setdefault(stand_in_name(user), StandIn("User", stand_in_path(user)))
+        self.stand_ins.setdefault(
+            iam_name_for_external(user), ExternalIdentityPlaceholder("User", iam_path_for_external(user))
+        )
         if isinstance(user, WebUser):
-            self.token_policies[stand_in_name(user)] = user.policies
-        return stand_in_name(user)
+            self.token_policies[iam_name_for_external(user)] = user.policies
+        return iam_name_for_external(user)
 
-    def _withhold_keys_lacking_deny(self) -> None:
+    def _drop_keys_of_users_missing_a_deny(self) -> None:
         """Remove the access keys of users who would lack a Deny. An unreadable list of policies or members is assumed
         to contain every policy or every user."""
         export = self.export
@@ -264,7 +266,7 @@ def _is_unmodified_built_in(name: str, document: Mapping[str, Any]) -> bool:
 
 
 def _validated_key_fields(access_key: str, secret_key: str) -> dict[str, Any]:
-    if reason := invalid_key(Credentials(access_key, secret_key)):
+    if reason := why_credentials_invalid(Credentials(access_key, secret_key)):
         raise Refused("InvalidArgument", reason)
     return {"access_key": access_key, "secret_key": secret_key}
 

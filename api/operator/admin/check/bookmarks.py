@@ -85,7 +85,7 @@ class Bookmarks:
 
 
 @contextmanager
-def open_bookmarks(folder: Path, options: bytes, *, restart: bool) -> Iterator[Bookmarks]:
+def open_saved_progress(folder: Path, options: bytes, *, restart: bool) -> Iterator[Bookmarks]:
     """Open the saved progress of a check in `folder`, and delete it when the block exits without an error.
 
     `restart` discards the saved progress first. If another check is already running, this check saves no progress.

@@ -19,7 +19,7 @@ from api.operator.admin.check.orphans import Orphans, OrphanSearchProgress, find
 from api.operator.admin.check.replicas import CONCURRENT_SCANS, ChunkFault, ReplicaCheck
 from api.operator.admin.check.trace import find_referencing_objects, listed_version_id
 from api.operator.admin.check.verification import Verification, VerificationTotals
-from api.steward.orphans import sweep_part_count
+from api.steward.orphans import orphan_scan_partition_count
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, suppress_refused
 from cluster.tasks import open_first_error_nursery
@@ -170,7 +170,7 @@ class Comparison:
         report.failed, report.endangered = scanned.failed | check.failed_disks(), scanned.endangered
         report.endangered_ids = sorted(chunk_id.hex() for _, chunk_id in scanned.endangered_places)
         if repair and not check.silent:
-            await self._drop_surplus_holders(check)
+            await self._unlist_surplus_bad_replicas(check)
         await self._find_affected_objects({*scanned.endangered_places})
         if repair and (report.faulty or report.beyond):
             statuses = (node.status for node in self._admin.nodes.status())
@@ -187,7 +187,7 @@ class Comparison:
         await check.store_under_replicated_count(space, report.faulty + report.beyond, report.lost)
         return self
 
-    async def _drop_surplus_holders(self, check: ReplicaCheck) -> None:
+    async def _unlist_surplus_bad_replicas(self, check: ReplicaCheck) -> None:
         """Remove disks without a good replica from the metadata of chunks that have enough replicas on other disks."""
         excess = {
             chunk_key
@@ -195,14 +195,14 @@ class Comparison:
             if fault.is_under_replicated and fault.good >= fault.required
         }
         with suppress_refused("LevelTooLow"):  # feature level 1 cannot remove these disks, so the differences remain
-            await check.drop_surplus_holders(excess)
+            await check.unlist_surplus_bad_replicas(excess)
         others = {chunk_key: fault for chunk_key, fault in self._faults.items() if chunk_key not in excess}
         self._faults = others | await check.examine_chunks(excess)
 
     async def _find_orphans(self) -> None:
         admin, nodes, limiter = self._admin, self._admin.nodes.up(), trio.CapacityLimiter(CONCURRENT_SCANS)
         parts, stored = (
-            sweep_part_count(admin.nodes),
+            orphan_scan_partition_count(admin.nodes),
             self._bookmarks.load("orphans", dict[bytes, OrphanSearchProgress]) or {},
         )
         searches = {

@@ -40,7 +40,7 @@ from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from cluster.errors import Refused, Unavailable
 from cluster.tasks import open_first_error_nursery
-from cluster.work_folder import read_findings
+from cluster.work_folder import read_folder_problems
 from metaraft.protocol.commands.chunks import DropSurplusReplicas, SurplusReplica
 from metaraft.protocol.commands.steward import RecordUnderReplicated
 from metaraft.protocol.model import SpaceInfo
@@ -153,7 +153,7 @@ class ReplicaCheck:
     async def read_space(self) -> SpaceInfo:
         """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
         found = await self._admin.read_space()
-        self.layout = HardwareLayout.of(found, self._admin.nodes)
+        self.layout = HardwareLayout.from_registered_disks(found, self._admin.nodes)
         self._names = {disk.disk_id: disk.node for disk in found.disks}
         self.silent |= {
             disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
@@ -305,7 +305,9 @@ class ReplicaCheck:
         included.
         """
         config, statuses = self._admin.config, (node.status for node in self._admin.nodes.status())
-        reasons = {name: one.failure for one in read_findings(config.unresolved_path(config.run)) for name in one.nodes}
+        reasons = {
+            name: one.failure for one in read_folder_problems(config.unresolved_path(config.run)) for name in one.nodes
+        }
         reasons |= {one.name: one.reason or "I/O errors" for one in statuses if one and one.state == "failed"}
         return {node.name: reasons[node.name] for node in self._disks.values() if reasons.get(node.name)}
 
@@ -341,7 +343,7 @@ class ReplicaCheck:
         disks = tuple(self._disks.values())
         return await read_chunk(chunk, disks, self._timings, self._record_unresponsive) is not None
 
-    async def drop_surplus_holders(self, chunk_keys: Iterable[ChunkKey]) -> None:
+    async def unlist_surplus_bad_replicas(self, chunk_keys: Iterable[ChunkKey]) -> None:
         """Remove disks without a good replica from the rows of chunks that have enough replicas on other disks.
 
         The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes

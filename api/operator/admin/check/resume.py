@@ -46,7 +46,7 @@ async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     """List the paused work. With `checks`, also scan all chunks for objects that have lost their content."""
     if not (await admin.read_space()).paused:
         return ResumePlan()
-    work = (*await _list_outbound_work(admin), *await _list_internal_work(admin))
+    work = (*await _list_paused_outbound_work(admin), *await _list_paused_internal_work(admin))
     found = await check_consistency(admin) if checks else None
     if found is None or not (found.objects_missing or (found.missing and found.untraced)):
         return ResumePlan(work=work)
@@ -76,7 +76,7 @@ async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
     await admin.meta.commit(ResumeCluster())
 
 
-async def _list_outbound_work(admin: Admin) -> list[PausedWork]:
+async def _list_paused_outbound_work(admin: Admin) -> list[PausedWork]:
     """List the paused work that sends data to other systems."""
     meta, work = admin.meta, []
     links, subscribed = link_states(await read_links(meta)), group_by_target(await read_feeds(meta))
@@ -103,7 +103,7 @@ def _server_url(url: str) -> str:
     return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
 
 
-async def _list_internal_work(admin: Admin) -> list[PausedWork]:
+async def _list_paused_internal_work(admin: Admin) -> list[PausedWork]:
     """List the paused work within the cluster that deletes data or uses space."""
     meta = admin.meta
     buckets, summaries = await meta.all_pages(ListBuckets()), await meta.all_pages(ListSnapshotSummaries(0))

@@ -24,7 +24,7 @@ _HITS_MAX = 100_000
 size of the progress file."""
 
 
-class _TraceBookmark(msgspec.Struct):
+class _ReferenceSearchProgress(msgspec.Struct):
     """The saved progress of a search for the chunks `places`. `hits` are the matching references before `cursor`."""
 
     places: set[ChunkKey]
@@ -66,8 +66,8 @@ async def find_referencing_objects(
         return msgspec.structs.replace(reference, chunk_ids=tuple(chunk_id for _, chunk_id in hit))
 
     progress, bookmarks = progress or ProgressMeter(None), bookmarks or Bookmarks()
-    stored = bookmarks.load("trace", _TraceBookmark)
-    traced = stored if stored and chunk_keys <= stored.places else _TraceBookmark(set())
+    stored = bookmarks.load("trace", _ReferenceSearchProgress)
+    traced = stored if stored and chunk_keys <= stored.places else _ReferenceSearchProgress(set())
     traced.places, traced.hits = {*chunk_keys}, [*filter(None, map(record_reference, traced.hits))]
     progress.start("chunk references checked for affected objects", None)
     if traced.cursor is not None:

@@ -79,7 +79,7 @@ class VerificationTotals(msgspec.Struct):
     keys: ObjectKeyResults = msgspec.field(default_factory=ObjectKeyResults)
 
 
-class _VerificationBookmark(msgspec.Struct):
+class _VerificationProgress(msgspec.Struct):
     """The saved progress of a verification of the stored bytes. The fields mirror the attributes of `Verification`.
     `cursor` is None when the verification has finished."""
 
@@ -120,7 +120,7 @@ class Verification:
         """
         disks = disk_states((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""
-        old = self._bookmarks.load("read", _VerificationBookmark)
+        old = self._bookmarks.load("read", _VerificationProgress)
         if old and old.disks == disks and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding()):
             self.total, cursor, self.read, self._unread = old.total, old.cursor, old.read, old.unread
             self.corrupt, self.disagreeing = dict(old.corrupt), {*old.disagreeing}
@@ -130,10 +130,10 @@ class Verification:
         self._progress.add(self.read.bytes)
         while cursor is not None:
             async with open_unwrapping_nursery() as workers:
-                cursor = await self._distribute_round(workers, cursor)
+                cursor = await self._queue_next_batch(workers, cursor)
             faults = [*self.corrupt.items()], [*self.disagreeing]
             self._bookmarks.update(
-                "read", _VerificationBookmark(disks, self.total, cursor, self.read, self._unread, *faults)
+                "read", _VerificationProgress(disks, self.total, cursor, self.read, self._unread, *faults)
             )
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
 
@@ -149,7 +149,7 @@ class Verification:
         self._listed.clear()
         return total
 
-    async def _distribute_round(self, workers: trio.Nursery, start: bytes) -> bytes | None:
+    async def _queue_next_batch(self, workers: trio.Nursery, start: bytes) -> bytes | None:
         """Queue the next batch of chunks, each for verification on every disk that stores it. Return the cursor of the
         following batch."""
         queues: dict[bytes, trio.MemorySendChannel[list[_FileToVerify]]] = {}
@@ -208,7 +208,7 @@ class Verification:
                     self._unread[disk_id] = UnverifiedReplicas(name, _describe_error(error))
                 else:
                     for chunk, verdict in zip(left, verdicts, strict=False):
-                        self._record_verdict(chunk, name, verdict)
+                        self._record_replica_result(chunk, name, verdict)
                     left = left[len(verdicts) :]
             if left:
                 self._unread[disk_id].replicas += len(left)
@@ -229,7 +229,7 @@ class Verification:
                     raise
             await trio.sleep(self._timings.reconnect_s)
 
-    def _record_verdict(self, chunk: _FileToVerify, name: str, verdict: Verdict) -> None:
+    def _record_replica_result(self, chunk: _FileToVerify, name: str, verdict: Verdict) -> None:
         self._progress.add(chunk.size)
         if verdict != "missing":
             self.read.replicas += 1

@@ -55,7 +55,7 @@ async def plan_change(
     changed = replace(disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone)
     if capacity is not None:
         _daemon_for_capacity_change(admin, disk, capacity)
-    moved, risk = await _plan_emptying(admin, disk) if weight == 0 else (DataMovement(), None)
+    moved, risk = await _assess_emptying_disk(admin, disk) if weight == 0 else (DataMovement(), None)
     if risk is None and zone is not None and (reason := await why_coding_is_unsupported(admin, info.disks, changed)):
         risk = Risk("CodingNotCarried", reason, _ADVICE)
     warnings = () if zone is None else tuple(zone_warnings(admin.config, info.disks, changed))
@@ -69,7 +69,7 @@ async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> DiskCh
     Raises Refused if the name matches no disk (UnknownNode) or several (WhichDisk).
     """
     disk = find_disk(await admin.read_space(), name, admin.config)
-    moved, risk = (DataMovement(), None) if cancel else await _plan_emptying(admin, disk)
+    moved, risk = (DataMovement(), None) if cancel else await _assess_emptying_disk(admin, disk)
     command = ChangeDisk(disk.disk_id, state="active" if cancel else "draining")
     return DiskChangePlan(replace(disk, state=command.state), command, moved, risk=risk)
 
@@ -113,7 +113,7 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     return found[0]
 
 
-async def _plan_emptying(admin: Admin, disk: Disk) -> tuple[DataMovement, Risk | None]:
+async def _assess_emptying_disk(admin: Admin, disk: Disk) -> tuple[DataMovement, Risk | None]:
     moved = await estimate_drain(admin, disk.disk_id)
     reason = await why_disk_is_needed(admin, disk, moved.bytes)
     return moved, None if reason is None else Risk("CannotDrain", reason, _ADVICE)

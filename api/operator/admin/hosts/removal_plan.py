@@ -51,7 +51,9 @@ def plan_removal(
     is_up = any(disk.disk_id in working for disk in own) or any(one.up and one.host == host for one in members)
     advice = "Add a host first, with `trilith host add`" if is_up else f"Run `trilith host replace {host}` instead"
     staying = [disk for disk in in_use if disk not in own and disk.state == "active" and disk.weight]
-    successors = _choose_successors(host, members, in_use, [disk for disk in staying if disk.disk_id in working])
+    successors = _choose_replacement_members(
+        host, members, in_use, [disk for disk in staying if disk.disk_id in working]
+    )
     reason = _why_disks_are_needed(own, staying, copies) or _why_members_are_needed(members, successors)
     if reason is not None:
         raise Refused("HostNeeded", f"without {host}, {reason}. {advice}")
@@ -107,7 +109,7 @@ def _why_disks_are_needed(own: Sequence[Disk], staying: Sequence[Disk], copies: 
     return None
 
 
-def _choose_successors(
+def _choose_replacement_members(
     host: str, members: Sequence[MemberLocation], in_use: Sequence[Disk], working: Collection[Disk]
 ) -> dict[str, TcpAddress | None]:
     """Map each member of `host` to the address of its successor, or to None if it needs or gets no successor.

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.client.terminal import print_json, print_line, print_message
@@ -20,7 +20,9 @@ from cluster.exit_codes import CommandExit
 _TIMEOUT_S = APPLY_S_MAX + 30
 
 
-def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False, as_json: bool = False) -> None:
+def apply_file(
+    file: str, find_port: Callable[[], ConnectionSettings], *, plan: bool = False, as_json: bool = False
+) -> None:
     """Read a declaration file, apply it through the operator port, and print the result. Exits if the file is
     invalid."""
     try:
@@ -45,7 +47,7 @@ def apply_file(file: str, find_port: Callable[[], Access], *, plan: bool = False
 
 
 @contextmanager
-def long_timeout_client(access: Access) -> Iterator[Client]:
+def long_timeout_client(access: ConnectionSettings) -> Iterator[Client]:
     """Open a client of the operator port with a timeout that is long enough for applying a declaration."""
     try:
         with Client(access, timeout_s=_TIMEOUT_S) as client:

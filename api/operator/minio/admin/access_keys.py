@@ -12,7 +12,12 @@ from typing import Any, Literal
 
 import msgspec
 
-from api.core.access.external import ExternalUser, is_stand_in, name_from_stand_in_path, stand_in_name
+from api.core.access.external import (
+    ExternalUser,
+    external_name_from_iam_path,
+    iam_name_for_external,
+    is_external_iam_name,
+)
 from api.core.access.new_policies import parse_new_policy
 from api.core.access.permissions import DISABLING_POLICY
 from api.core.access.policies.minio import (
@@ -29,7 +34,7 @@ from api.protocols.iam.entities.identity_policies import attach_policy
 from api.protocols.iam.entities.users import create_user, delete_user_with_keys
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused, suppress_refused
-from cluster.identity import Credentials, invalid_key, random_credentials
+from cluster.identity import Credentials, random_credentials, why_credentials_invalid
 from metaraft.protocol.iam.commands import ChangeAccessKey
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.iam.queries import GetIdentity, IdentityFound, ListAccessKeys
@@ -89,7 +94,7 @@ async def add_service_account(admin: AdminRequest, external: ExternalUser | None
     specifies."""
     new, generated = admin.decode_body(NewKey), random_credentials()
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
-    parent = stand_in_name(external) if external else new.target_user or _caller_user_name(admin)
+    parent = iam_name_for_external(external) if external else new.target_user or _caller_user_name(admin)
     user = chosen.access_key if parent == admin.root_key else parent
     expires_ms = _parse_expiry_ms(admin, new.expiration) or 0
     _set_duration_condition_key(admin, expires_ms)
@@ -112,7 +117,7 @@ async def add_service_account(admin: AdminRequest, external: ExternalUser | None
         await attach_policy(
             "user", admin.iam_request("AttachUserPolicy", UserName=user, PolicyArn=ADMINISTRATOR_POLICY_ARN)
         )
-    if not is_stand_in(user):
+    if not is_external_iam_name(user):
         await admin.require_entity("user", user)
     key = await add_key(admin.iam_request("CreateAccessKey"), admin.entity("user", user), key, external)
     expiration = iso_time(key.expires_ms)
@@ -199,7 +204,7 @@ async def _service_accounts_of(admin: AdminRequest, parent: str) -> list[dict[st
         names = [user.name for user in await admin.list_entities("user") if user.path == ROOT_KEYS_PATH]
     else:
         await admin.iam_request("ListAccessKeys").authorize(owner := admin.entity("user", parent))
-        if is_stand_in(parent) and await admin.find_entity("user", parent) is None:
+        if is_external_iam_name(parent) and await admin.find_entity("user", parent) is None:
             return []
         await admin.require_entity("user", parent)
         names = [key.access_key for key in (await admin.read(ListAccessKeys(owner))).keys]
@@ -241,7 +246,7 @@ def _describe_service_account(admin: AdminRequest, found: IdentityFound) -> dict
     name, description = split_name_and_description(key.description)
     return {
         "accessKey": key.access_key,
-        "parentUser": name_from_stand_in_path(found.user.path)
+        "parentUser": external_name_from_iam_path(found.user.path)
         if key.external
         else _parent_user_name(admin, found.user),
         "accountStatus": "on" if key.active else "off",
@@ -263,7 +268,7 @@ def split_name_and_description(stored: str) -> tuple[str, str]:
 
 
 def _validate_and_seal(admin: AdminRequest, chosen: Credentials) -> bytes:
-    if reason := invalid_key(chosen):
+    if reason := why_credentials_invalid(chosen):
         raise Refused("InvalidArgument", reason)
     return admin.parts.iam.sealer.seal(chosen.secret_key, chosen.access_key)
 

@@ -32,14 +32,14 @@ from api.protocols.iam.sts.web_identity import fetch, fetch_discovery_document
 from api.runtime.server.kept_ports import keep_ports_open
 from api.steward.host_sync.items import SETTING_PREFIX, encode_contents, write_items
 from api.steward.host_sync.registration import read_sync_state
-from api.steward.host_sync.sharing import apply_shared_items, own_recipient, share_items
+from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
 from cluster.limits import KIB
 from cluster.local.sections import locked_for_change
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.supervisor import wait_until_stored
+from cluster.local.supervisor import wait_until_saved_to_drives
 from cluster.node_keys.host_keys import reload_config
 
 CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
@@ -100,7 +100,7 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
         config = await run(reload_config, admin.parts.config)
         with locked_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
             if synced := await read_sync_state(config, meta):
-                await run(apply_shared_items, config, synced.files, await run(own_recipient, config))
+                await run(apply_shared_items, config, synced.files, await run(own_decryption_key, config))
                 config = await run(reload_config, config)
             before = await run(read_stored_variables, config)
             yield (after := dict(before))
@@ -123,13 +123,13 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
             if values:
                 keep_ports_open()  # this process may load the new settings before it receives the restart signal
             if synced:
-                recipient = await run(own_recipient, config)
+                recipient = await run(own_decryption_key, config)
                 files = await share_items(config, meta, recipient, items, synced.files.versions)
                 if problem := (await run(apply_shared_items, config, files, recipient)).problem:
                     raise Unavailable("NotStored", problem)
             else:
                 await run(write_items, config, items)
-            await run(wait_until_stored, Path(config.base))
+            await run(wait_until_saved_to_drives, Path(config.base))
     except OSError as error:
         raise Refused("BadConfig", str(error)) from error
     if values:

@@ -16,10 +16,10 @@ from api.core.access.external import (
     EXTERNAL_USERS_LEVEL,
     LDAP_PATH,
     LdapUser,
-    is_stand_in,
-    name_from_stand_in_path,
-    stand_in_name,
-    stand_in_path,
+    external_name_from_iam_path,
+    iam_name_for_external,
+    iam_path_for_external,
+    is_external_iam_name,
 )
 from api.operator.minio.admin import access_keys, groups, policies, users
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
@@ -53,13 +53,13 @@ async def _find_ldap_user(admin: AdminRequest, name: str) -> DirectoryEntry:
     return person
 
 
-async def _stand_in_dns(admin: AdminRequest, kind: EntityKind) -> dict[str, str]:
+async def _dns_by_placeholder_name(admin: AdminRequest, kind: EntityKind) -> dict[str, str]:
     """Return the LDAP DN that each placeholder IAM user or group represents, keyed by the placeholder's name."""
     found = await admin.list_entities(kind)
     return {
-        one.name: name_from_stand_in_path(one.path)
+        one.name: external_name_from_iam_path(one.path)
         for one in found
-        if is_stand_in(one.name) and one.path.startswith(LDAP_PATH)
+        if is_external_iam_name(one.name) and one.path.startswith(LDAP_PATH)
     }
 
 
@@ -70,15 +70,16 @@ async def _is_dn(admin: AdminRequest, kind: EntityKind, name: str) -> bool:
 # ---- policies
 
 
-async def _ensure_stand_in(admin: AdminRequest, kind: EntityKind, given: str, *, attaches: bool) -> str:
+async def _ensure_placeholder_entity(admin: AdminRequest, kind: EntityKind, given: str, *, attaches: bool) -> str:
     """Resolve the DN whose policies are to change, create its placeholder IAM entity if necessary, and return the DN.
 
     Policies can also be detached from a DN that has been removed from the directory.
     """
     word = api_name_of_kind(kind)
-    if not attaches and await admin.find_entity(kind, stand_in_name(given)):
+    if not attaches and await admin.find_entity(kind, iam_name_for_external(given)):
         return given
-    if await admin.find_entity(kind, stand_in_name(given)) is None:  # only administrators may probe the directory
+    # Only administrators may probe the directory.
+    if await admin.find_entity(kind, iam_name_for_external(given)) is None:
         await admin.authorize_for_all(f"Create{word}")
     await admin.parts.iam.meta.require_level(EXTERNAL_USERS_LEVEL, "Attaching a policy to an LDAP DN")
     dn = (
@@ -88,30 +89,30 @@ async def _ensure_stand_in(admin: AdminRequest, kind: EntityKind, given: str, *,
     )
     if not dn:
         raise Refused("NoSuchGroup", f"the LDAP directory has no group {given[:256]!r}")
-    if await admin.find_entity(kind, name := stand_in_name(dn)) is None:
+    if await admin.find_entity(kind, name := iam_name_for_external(dn)) is None:
         create = create_user if kind == "user" else create_group
-        await create(admin.iam_request(f"Create{word}", Path=stand_in_path(dn), **{f"{word}Name": name}))
+        await create(admin.iam_request(f"Create{word}", Path=iam_path_for_external(dn), **{f"{word}Name": name}))
     return dn
 
 
 async def _attach_or_detach_policies(verb: str, admin: AdminRequest) -> object:
     given = admin.decode_body(policies.PolicyAssociation)
     kind: EntityKind = "user" if given.user else "group"
-    dn = await _ensure_stand_in(admin, kind, given.user or given.group, attaches=verb == "attach")
+    dn = await _ensure_placeholder_entity(admin, kind, given.user or given.group, attaches=verb == "attach")
     if verb == "detach" and {*given.policies} & {*admin.parts.config.ldap.policies_of([dn])}:
         raise Refused(
             "InvalidArgument",
             "this policy is assigned by the setting ldap.policies; change it with `trilith settings set`",
         )
-    given = msgspec.structs.replace(given, **{kind: stand_in_name(dn)})
+    given = msgspec.structs.replace(given, **{kind: iam_name_for_external(dn)})
     return await _IAM_ROUTES[f"POST idp/builtin/policy/{verb}"].handler(replace(admin, body=msgspec.json.encode(given)))
 
 
 async def _replace_policies(route: Route, admin: AdminRequest) -> object:
     kind: EntityKind = "group" if admin.required_parameter("isGroup") == "true" else "user"
     if await _is_dn(admin, kind, given := admin.required_parameter("userOrGroup")):
-        dn = await _ensure_stand_in(admin, kind, given, attaches="policyName" in admin.query)
-        admin = replace(admin, query={**admin.query, "userOrGroup": [stand_in_name(dn)]})
+        dn = await _ensure_placeholder_entity(admin, kind, given, attaches="policyName" in admin.query)
+        admin = replace(admin, query={**admin.query, "userOrGroup": [iam_name_for_external(dn)]})
     return await route.handler(admin)
 
 
@@ -121,7 +122,7 @@ async def _list_policy_entities(admin: AdminRequest) -> object:
     await admin.authorize_for_all("ListEntitiesForPolicy", "ListGroupsForUser")
 
     async def policy_mappings(kind: EntityKind, dns: Iterable[str]) -> list[dict[str, Any]]:
-        found = [(dn, await admin.find_entity(kind, stand_in_name(dn))) for dn in sorted({*dns})]
+        found = [(dn, await admin.find_entity(kind, iam_name_for_external(dn))) for dn in sorted({*dns})]
         return [{kind: dn, "policies": policies.policy_names(one)} for dn, one in found if one and one.attached]
 
     of_users = []
@@ -136,7 +137,7 @@ async def _list_policy_entities(admin: AdminRequest) -> object:
             )
     holders: dict[str, dict[str, list[str]]] = {}
     for kind in _KINDS if "policy" in admin.query or not admin.query else ():
-        for name, dn in (await _stand_in_dns(admin, kind)).items():
+        for name, dn in (await _dns_by_placeholder_name(admin, kind)).items():
             for policy in policies.policy_names(await admin.require_entity(kind, name)):
                 holders.setdefault(policy, {}).setdefault(f"{kind}s", []).append(dn)
     wanted = sorted(holders.keys() & admin.query.get("policy", holders))
@@ -154,7 +155,7 @@ async def _list_policy_entities(admin: AdminRequest) -> object:
 def _is_caller(admin: AdminRequest, name: str) -> bool:
     own = admin.call.principal.external
     return isinstance(own, LdapUser) and (
-        name in ("", own.login, own.name) or stand_in_name(name) == stand_in_name(own)
+        name in ("", own.login, own.name) or iam_name_for_external(name) == iam_name_for_external(own)
     )
 
 
@@ -163,7 +164,7 @@ async def _add_ldap_key(admin: AdminRequest) -> object:
         return await access_keys.add_service_account(admin, admin.call.principal.external)
     await admin.authorize_for_all("CreateAccessKey")
     return await access_keys.add_service_account(
-        admin, await admin.parts.ldap.admit_user(await _find_ldap_user(admin, name))
+        admin, await admin.parts.ldap.build_user_requiring_policy(await _find_ldap_user(admin, name))
     )
 
 
@@ -179,7 +180,7 @@ async def _list_keys_by_dn(admin: AdminRequest) -> dict[str, object]:
     own, owners = admin.call.principal.external, {}
     if admin.query.get("all") == ["true"]:
         await admin.authorize_for_all("ListUsers")
-        owners = await _stand_in_dns(admin, "user")
+        owners = await _dns_by_placeholder_name(admin, "user")
     else:
         for given in admin.query.get("userDNs") or admin.query.get("userDN") or [""]:
             if isinstance(own, LdapUser) and _is_caller(admin, given):
@@ -187,7 +188,7 @@ async def _list_keys_by_dn(admin: AdminRequest) -> dict[str, object]:
             else:
                 await admin.authorize_for_all("ListAccessKeys")
                 dn = given if "=" in given else (await _find_ldap_user(admin, given)).dn
-            owners[stand_in_name(dn)] = dn
+            owners[iam_name_for_external(dn)] = dn
     return {owners[name]: keys for name, keys in (await access_keys.keys_by_user(admin, owners)).items()}
 
 
@@ -201,13 +202,13 @@ async def _list_keys_of_user(admin: AdminRequest) -> object:
 async def _handle_with_dn_parameter(kind: EntityKind, parameter: str, route: Route, admin: AdminRequest) -> object:
     if parameter not in admin.query or not await _is_dn(admin, kind, dn := admin.required_parameter(parameter)):
         return await route.handler(admin)
-    found = await route.handler(replace(admin, query={**admin.query, parameter: [stand_in_name(dn)]}))
+    found = await route.handler(replace(admin, query={**admin.query, parameter: [iam_name_for_external(dn)]}))
     return found | {"name": dn} if kind == "group" and isinstance(found, dict) else found
 
 
 async def _list_with_dns(kind: EntityKind, route: Route, admin: AdminRequest) -> object:
     found: Any = await route.handler(admin)
-    dns = await _stand_in_dns(admin, kind) if admin.parts.ldap.is_configured else {}
+    dns = await _dns_by_placeholder_name(admin, kind) if admin.parts.ldap.is_configured else {}
     return {dns.get(one, one): found[one] for one in found} if kind == "user" else [dns.get(one, one) for one in found]
 
 

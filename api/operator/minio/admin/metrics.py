@@ -68,7 +68,7 @@ class MetricsSnapshot:
 
 def has_bucket_series(path: str) -> bool:
     """Return whether a metrics path has per-bucket series. Raises Refused (NoSuchKey) for an unknown path."""
-    return path != _V1 and _bucket_samples in _groups_for_path(path)
+    return path != _V1 and _bucket_samples in _sample_generators_for_path(path)
 
 
 def render_metrics(path: str, reading: MetricsSnapshot) -> str:
@@ -76,7 +76,7 @@ def render_metrics(path: str, reading: MetricsSnapshot) -> str:
     families: dict[str, list[str]] = {}
     own, is_v3 = reading.status.own_host, path.startswith(_V3)
     server = {"server": (own and own.name) or "localhost"}
-    for samples, group in _groups_for_path(path).items():
+    for samples, group in _sample_generators_for_path(path).items():
         for old, new, value, given in samples(reading):
             if value is None or not (new if is_v3 else old) or (path == _V1 and old not in _V1_NAMES):
                 continue
@@ -96,7 +96,7 @@ def render_metrics(path: str, reading: MetricsSnapshot) -> str:
     return "".join(line for lines in families.values() for line in lines)
 
 
-def _groups_for_path(path: str) -> dict[_SampleGenerator, str]:
+def _sample_generators_for_path(path: str) -> dict[_SampleGenerator, str]:
     rest = path.removeprefix(_V1).removeprefix(_V2).removeprefix(_V3).rstrip("/")
     found = {samples: new for samples, old, new in _GROUPS if rest in old.split() or f"{new}/".startswith(f"{rest}/")}
     if not found and not _EMPTY_PATHS_PATTERN.fullmatch(rest):

@@ -4,7 +4,7 @@ from functools import partial
 
 import trio
 
-from api.core.access.external import WebUser, decode_user, is_stand_in
+from api.core.access.external import WebUser, decode_user, is_external_iam_name
 from api.operator.minio.admin.access_keys import keys_by_user
 from api.operator.minio.admin.config import CONFIG_APPLIED_HEADERS, body_text, change_section, read_sections
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
@@ -108,7 +108,7 @@ async def _list_openid_access_keys(admin: AdminRequest) -> object:
     )
     providers = {pairs.get("client_id"): name.partition(":")[2] for name, pairs in in_force.items()}
     found: dict[str, list[object]] = {}
-    for name, listed in (await keys_by_user(admin, filter(is_stand_in, names))).items():
+    for name, listed in (await keys_by_user(admin, filter(is_external_iam_name, names))).items():
         with suppress_refused("NoSuchEntity"):
             keys = (await admin.read(ListAccessKeys(admin.entity("user", name)))).keys
             user = next((decode_user(key.external) for key in keys if key.external), None)

@@ -16,7 +16,7 @@ from api.operator.minio.config.variables import MinioVariables
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import file_version
-from cluster.local.hosts import is_open_to_hosts
+from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.process import find_process
 from cluster.work_folder import PID_FILE, RUN_NAME
 
@@ -38,7 +38,7 @@ async def restart_apis(config: Config) -> None:
 async def _handle_service_action(admin: AdminRequest) -> object:
     action, config = admin.query.get("action", [""])[0], admin.parts.config
     await admin.authorize_admin_action("" if action == "stop" else "trilith:Restart")
-    if action not in ("restart", "stop", "unfreeze") or (action == "stop" and is_open_to_hosts(config)):
+    if action not in ("restart", "stop", "unfreeze") or (action == "stop" and is_reachable_by_other_hosts(config)):
         raise Refused(
             "NotImplemented",
             f"This cluster cannot {action[:20]} through the admin API; to stop a host, run `trilith down` on it.",
@@ -49,7 +49,7 @@ async def _handle_service_action(admin: AdminRequest) -> object:
         )
     is_dry = admin.query.get("dry-run") == ["true"]
     if not is_dry and action != "unfreeze":
-        if action == "stop" or _has_changed_files():
+        if action == "stop" or _have_variable_files_changed():
             supervisor.send_signal(signal.SIGTERM if action == "stop" else signal.SIGUSR2)
             await trio.sleep(_SIGNAL_WAIT_S)
         else:
@@ -57,7 +57,7 @@ async def _handle_service_action(admin: AdminRequest) -> object:
     return {"action": action, "dryRun": is_dry, "results": [{"host": socket.gethostname()}]}
 
 
-def _has_changed_files() -> bool:
+def _have_variable_files_changed() -> bool:
     """Return whether a file of variables has changed, so that `trilith server` needs a full restart to read it.
 
     Raises Refused (BadConfig) if the server could not start with the changed file.

@@ -34,7 +34,7 @@ async def _add_user(admin: AdminRequest) -> None:
     owner, active = admin.entity("user", name), new.status in ("enabled", "on")
     if not active:  # check that the caller may add the deny-all policy before deactivating the key
         await admin.iam_request("PutUserPolicy").authorize(owner)
-    if (key := await _find_main_key(admin, name)) is not None:
+    if (key := await _find_key_named_like_user(admin, name)) is not None:
         change = ChangeAccessKey(name, active, sealed_secret=seal_changed_secret(admin, key, new.secret_key))
         await change_key(admin.iam_request("CreateAccessKey"), owner, change)
     else:
@@ -50,7 +50,7 @@ async def _set_user_status(admin: AdminRequest) -> None:
     if not active:
         admin.add_minio_action("admin:DisableUser")
     await _set_disabling_policy(admin, name, denies=not active)
-    if await _find_main_key(admin, name) is None:
+    if await _find_key_named_like_user(admin, name) is None:
         await admin.get_authorized_entity("user", name)
     else:
         await change_key(
@@ -90,7 +90,7 @@ async def _list_users(admin: AdminRequest) -> object:
 
 
 async def _describe_user(admin: AdminRequest, found: EntityFound) -> object:
-    key = await _find_main_key(admin, found.entity.name)
+    key = await _find_key_named_like_user(admin, found.entity.name)
     return {
         "status": "disabled" if DISABLED in found.inline or (key and not key.active) else "enabled",
         "policyName": ",".join(policy_names(found)),
@@ -98,7 +98,7 @@ async def _describe_user(admin: AdminRequest, found: EntityFound) -> object:
     }
 
 
-async def _find_main_key(admin: AdminRequest, name: str) -> AccessKey | None:
+async def _find_key_named_like_user(admin: AdminRequest, name: str) -> AccessKey | None:
     found = await find_key(admin, name)
     is_own = (
         found

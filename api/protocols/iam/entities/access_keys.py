@@ -12,7 +12,13 @@ from dataclasses import replace
 
 import msgspec
 
-from api.core.access.external import EXTERNAL_USERS_LEVEL, ExternalUser, encode_user, is_stand_in, stand_in_path
+from api.core.access.external import (
+    EXTERNAL_USERS_LEVEL,
+    ExternalUser,
+    encode_user,
+    iam_path_for_external,
+    is_external_iam_name,
+)
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.protocol.arns import arn_of, build_arn, new_id, validation_error
@@ -53,10 +59,12 @@ async def _authorize(
     async def find_resource() -> Resource:
         nonlocal is_other
         granted = (
-            await _granted_by_external_key(request, owner) if grants_permissions and is_stand_in(owner.name) else ()
+            await _permissions_granted_by_external_user_key(request, owner)
+            if grants_permissions and is_external_iam_name(owner.name)
+            else ()
         )
         try:
-            found = await request.read_for_decision(ListAccessKeys(owner))
+            found = await request.read_for_authorization(ListAccessKeys(owner))
         except Refused as error:
             if error.code != "NoSuchEntity":
                 raise
@@ -64,7 +72,7 @@ async def _authorize(
             return Resource(build_arn("user", owner.account, "/", owner.name), {}, granted)
         is_own_key = access_key in {key.access_key for key in found.keys}
         is_other = bool(access_key) and not is_own_key and await _access_key_exists(request, access_key)
-        if grants_permissions and not is_stand_in(owner.name):
+        if grants_permissions and not is_external_iam_name(owner.name):
             gate, call = request.services.authorizer, request.call
             caller = (await gate.current_principal(call)).caller
             is_own = found.user.name == caller.facts.get("aws:username")
@@ -77,7 +85,7 @@ async def _authorize(
         raise Refused("NoSuchEntity", f"The Access Key with id {access_key[:128]} cannot be found.")
 
 
-async def _granted_by_external_key(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
+async def _permissions_granted_by_external_user_key(request: IamRequest, stand_in: Entity) -> Sequence[Policy]:
     """Return the policies that an access key of an external (LDAP or OpenID Connect) user may grant beyond the caller's
     own permissions.
 
@@ -96,7 +104,7 @@ async def _access_key_exists(request: IamRequest, access_key: str) -> bool:
     unless it is a retry of the command that deleted the key.
     """
     with suppress_refused("NoSuchAccessKey"):
-        await request.read_for_decision(GetIdentity(access_key))
+        await request.read_for_authorization(GetIdentity(access_key))
         return True
     return False
 
@@ -132,11 +140,13 @@ async def add_key(
         await request.services.meta.require_level(
             EXTERNAL_USERS_LEVEL, "An access key for an LDAP or OpenID Connect user"
         )
-        user = User(owner.name, new_id("user"), owner.name, "", account=owner.account, path=stand_in_path(external))
+        user = User(
+            owner.name, new_id("user"), owner.name, "", account=owner.account, path=iam_path_for_external(external)
+        )
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreateUser(user))
         key = msgspec.structs.replace(key, external=encode_user(external))
-    elif is_stand_in(owner.name):  # the key would stay valid after the user is removed from the directory
+    elif is_external_iam_name(owner.name):  # the key would stay valid after the user is removed from the directory
         raise validation_error(
             "this IAM user is a placeholder for an LDAP or OpenID Connect user, who must sign in to create access keys"
         )
@@ -149,7 +159,7 @@ async def add_key(
 async def _caller_expiry_ms(request: IamRequest) -> int:
     """Return the expiry time of the caller's access key, or of the key that created the caller's session. 0 means
     never."""
-    key = await request.underlying_key()
+    key = await request.caller_long_term_key()
     return 0 if key is None or math.isinf(key.expires_at) else round(key.expires_at * 1000)
 
 
@@ -174,7 +184,7 @@ async def list_access_keys(request: IamRequest) -> str:
     await _authorize(request, owner)
     found: tuple[AccessKey, ...] = ()
     # An external user has no IAM user until the first key is created.
-    with suppress_refused(*["NoSuchEntity"] if is_stand_in(owner.name) else []):
+    with suppress_refused(*["NoSuchEntity"] if is_external_iam_name(owner.name) else []):
         found = (await request.read(ListAccessKeys(owner))).keys
     keys, end = request.paginate(found, lambda key: key.access_key)
     return member_list("AccessKeyMetadata", [entity_xml.render_access_key(key) for key in keys]) + end
@@ -197,11 +207,13 @@ async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey
     grants_permissions = renews or bool(change.active)
     await _authorize(request, owner, change.access_key, grants_permissions=grants_permissions)
     if grants_permissions:
-        await _check_expiry_within_callers(request, change, renews=renews)
+        await _check_key_expires_no_later_than_callers(request, change, renews=renews)
     await request.commit(change)
 
 
-async def _check_expiry_within_callers(request: IamRequest, change: ChangeAccessKey, *, renews: bool) -> None:
+async def _check_key_expires_no_later_than_callers(
+    request: IamRequest, change: ChangeAccessKey, *, renews: bool
+) -> None:
     """Check that a change does not renew or activate a key that expires later than the caller's own key.
 
     Raises Refused: AccessDenied if it does, or NoSuchAccessKey.
@@ -231,7 +243,7 @@ async def get_access_key_last_used(request: IamRequest) -> str:
 
     async def find_resource() -> Resource:
         try:
-            found = await request.read_for_decision(GetIdentity(access_key))
+            found = await request.read_for_authorization(GetIdentity(access_key))
         except Refused as error:
             if error.code != "NoSuchAccessKey":
                 raise

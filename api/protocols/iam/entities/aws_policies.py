@@ -124,7 +124,7 @@ async def read_compiled_policy(request: IamRequest, policy: Entity) -> Policy:
     """
     if policy.account == AWS_ACCOUNT and policy.name in DOCUMENTS:
         return compile_stored_policy(DOCUMENTS[policy.name][1], "identity")
-    return compile_stored_policy((await request.read_for_decision(GetPolicyDocument(policy))).document, "identity")
+    return compile_stored_policy((await request.read_for_authorization(GetPolicyDocument(policy))).document, "identity")
 
 
 def modifiable_policy(request: IamRequest) -> Entity:

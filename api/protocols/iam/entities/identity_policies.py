@@ -16,7 +16,7 @@ from api.protocols.iam.entities.aws_policies import (
     store_aws_policy,
 )
 from api.protocols.iam.protocol.arns import api_name_of_kind, check_name, parse_policy_arn
-from api.protocols.iam.protocol.permissions import granted_by_removing
+from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.iam.protocol.responses import member_list, tags_element
 from api.protocols.s3.protocol.xml import element, escape
@@ -40,7 +40,11 @@ async def put_inline_policy(kind: EntityKind, request: IamRequest) -> None:
         # Storing a policy that denies everything cannot grant a permission, whichever policy it replaces.
         return [
             policy,
-            *(() if policy.text == DISABLING_POLICY else await _granted_by_removing_policy(request, entity, name)),
+            *(
+                ()
+                if policy.text == DISABLING_POLICY
+                else await _permissions_granted_by_removing_policy(request, entity, name)
+            ),
         ]
 
     await request.authorize(entity, granted_policies)
@@ -54,21 +58,23 @@ async def delete_inline_policy(kind: EntityKind, request: IamRequest) -> None:
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         if (kind, name) == ("user", DISABLED):  # re-enabling a user restores all of the user's permissions
             return await request.services.authorizer.policies_of(entity, request.call)
-        return await _granted_by_removing_policy(request, entity, name)
+        return await _permissions_granted_by_removing_policy(request, entity, name)
 
     await request.authorize(entity, granted_policies)
     await request.commit(SetInlinePolicy(entity, name, None))
 
 
-async def _granted_by_removing_policy(request: IamRequest, entity: Entity, inline: str = "") -> list[Policy]:
+async def _permissions_granted_by_removing_policy(
+    request: IamRequest, entity: Entity, inline: str = ""
+) -> list[Policy]:
     """Return the permissions that removing a policy may grant: all of them if the policy has a Deny, otherwise none."""
     try:
-        found = await request.read_for_decision(GetPolicyDocument(entity, inline))
+        found = await request.read_for_authorization(GetPolicyDocument(entity, inline))
     except Refused as error:
         if error.code == "NoSuchEntity":
             return []
         raise
-    return granted_by_removing(compile_stored_policy(found.document, "identity"))
+    return permissions_granted_by_removing(compile_stored_policy(found.document, "identity"))
 
 
 async def get_inline_policy(kind: EntityKind, request: IamRequest) -> str:
@@ -114,7 +120,7 @@ async def detach_policy(kind: EntityKind, request: IamRequest) -> None:
     )
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        return await _granted_by_removing_policy(request, policy)
+        return await _permissions_granted_by_removing_policy(request, policy)
 
     await request.authorize(entity, granted_policies)
     await request.commit(AttachPolicy(entity, policy, attached=False))
@@ -146,7 +152,10 @@ async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
         if found.boundary is None:
             return ()
         previous = Entity("policy", found.boundary.account, found.boundary.name)
-        return [await read_compiled_policy(request, policy), *await _granted_by_removing_policy(request, previous)]
+        return [
+            await read_compiled_policy(request, policy),
+            *await _permissions_granted_by_removing_policy(request, previous),
+        ]
 
     await request.authorize(entity, granted_policies)
     await store_aws_policy(request, policy)

@@ -45,7 +45,9 @@ async def _find_role(request: IamRequest, name: str) -> Role | None:
     """Return the role with this name, or None if it does not exist."""
     with suppress_refused("NoSuchEntity"):
         return (
-            (await request.read_for_decision(GetEntity(Entity("role", request.account, name)))).role if name else None
+            (await request.read_for_authorization(GetEntity(Entity("role", request.account, name)))).role
+            if name
+            else None
         )
     return None
 

@@ -14,7 +14,7 @@ from api.protocols.iam.entities.aws_policies import (
     read_policy,
 )
 from api.protocols.iam.protocol.arns import check_name, check_path, new_id, parse_policy_arn, validation_error
-from api.protocols.iam.protocol.permissions import granted_by_removing
+from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
 from api.protocols.iam.protocol.responses import member_list
 from api.protocols.s3.protocol.xml import element, group
@@ -138,7 +138,7 @@ async def create_version(request: IamRequest) -> str:
     default = request.bool_parameter("SetAsDefault")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        return await _granted_by_new_default(request, policy, document) if default else ()
+        return await _permissions_granted_by_new_default_version(request, policy, document) if default else ()
 
     await request.authorize(policy, granted_policies)
     await request.commit(CreatePolicyVersion(policy, document.text, default))
@@ -146,10 +146,14 @@ async def create_version(request: IamRequest) -> str:
     return group("PolicyVersion", entity_xml.render_policy_version(found, found.versions[-1]))
 
 
-async def _granted_by_new_default(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
+async def _permissions_granted_by_new_default_version(
+    request: IamRequest, policy: Entity, document: Policy
+) -> list[Policy]:
     """Return the permissions that the users of a policy may gain when `document` becomes its default version."""
-    previous = compile_stored_policy((await request.read_for_decision(GetPolicyDocument(policy))).document, "identity")
-    return [document, *granted_by_removing(previous)]
+    previous = compile_stored_policy(
+        (await request.read_for_authorization(GetPolicyDocument(policy))).document, "identity"
+    )
+    return [document, *permissions_granted_by_removing(previous)]
 
 
 async def set_default_version(request: IamRequest) -> None:
@@ -157,8 +161,10 @@ async def set_default_version(request: IamRequest) -> None:
     policy, number = modifiable_policy(request), _parse_version_number(request)
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        stored = await request.read_for_decision(GetPolicyDocument(policy, number=number))
-        return await _granted_by_new_default(request, policy, compile_stored_policy(stored.document, "identity"))
+        stored = await request.read_for_authorization(GetPolicyDocument(policy, number=number))
+        return await _permissions_granted_by_new_default_version(
+            request, policy, compile_stored_policy(stored.document, "identity")
+        )
 
     await request.authorize(policy, granted_policies)
     await request.commit(ChangePolicyVersion(policy, number))

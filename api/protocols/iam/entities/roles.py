@@ -35,14 +35,14 @@ async def create_role(request: IamRequest) -> str:
     await request.authorize_creation(entity, path)
     boundary = await requested_boundary(request)
     await request.commit(
-        CreateRole(msgspec.structs.replace(role, trust_policy=await _bind_trust_policy(request, policy)))
+        CreateRole(msgspec.structs.replace(role, trust_policy=await _resolve_trust_policy_principals(request, policy)))
     )
     if boundary is not None:
         await request.commit(SetBoundary(entity, boundary))
     return group("Role", await _read_role_xml(request, entity))
 
 
-async def _bind_trust_policy(request: IamRequest, policy: Policy) -> str:
+async def _resolve_trust_policy_principals(request: IamRequest, policy: Policy) -> str:
     """Return a role's trust policy in its stored form, in which each principal name is tied to the user or role that
     currently has that name.
 
@@ -92,7 +92,7 @@ async def update_trust_policy(request: IamRequest) -> None:
 
     await request.authorize(entity, granted_policies)
     await request.commit(
-        ChangeRole(entity.account, entity.name, trust_policy=await _bind_trust_policy(request, policy))
+        ChangeRole(entity.account, entity.name, trust_policy=await _resolve_trust_policy_principals(request, policy))
     )
 
 

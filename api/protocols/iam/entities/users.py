@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from functools import partial
 
-from api.core.access.external import is_stand_in
+from api.core.access.external import is_external_iam_name
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import store_aws_policy
@@ -16,7 +16,7 @@ from api.protocols.iam.protocol.arns import (
     validation_error,
 )
 from api.protocols.iam.protocol.authorization import Resource
-from api.protocols.iam.protocol.permissions import granted_by_removing
+from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
 from api.protocols.iam.protocol.responses import member_list
 from api.protocols.s3.protocol.xml import element, group
@@ -100,7 +100,7 @@ async def rename_entity(kind: EntityKind, request: IamRequest) -> None:
     name, path = request.parameters.get(field), request.parameters.get("NewPath")
     if name is not None:
         check_name(field, name, kind)
-        if is_stand_in(name) or is_stand_in(entity.name):
+        if is_external_iam_name(name) or is_external_iam_name(entity.name):
             raise validation_error(
                 "names of this form are reserved for LDAP and OpenID Connect users and groups, "
                 "and cannot be used in a rename"
@@ -132,7 +132,7 @@ async def delete_user_with_keys(request: IamRequest) -> None:
 
     async def find_resource() -> Resource:
         # Verifies the user's account, which RemoveUser does not check.
-        await request.read_for_decision(GetEntity(entity))
+        await request.read_for_authorization(GetEntity(entity))
         return await request.read_resource(entity)
 
     await request.authorize_resource(find_resource)
@@ -172,7 +172,7 @@ async def set_membership(request: IamRequest, *, member: bool) -> None:
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         policies = await request.services.authorizer.policies_of(entity, request.call)
-        return policies if member else granted_by_removing(*policies)
+        return policies if member else permissions_granted_by_removing(*policies)
 
     await request.authorize(entity, granted_policies)
     await request.commit(SetMembership(request.account, entity.name, user.name, member))

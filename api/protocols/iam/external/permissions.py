@@ -42,7 +42,7 @@ class PermissionCollector:
         Deny.
         """
         for name in names:
-            self.depend_on("policy", name)
+            self.record_dependency_on("policy", name)
             if (document := await read_policy_document(self.meta, self.account, name, self.deadline)) is not None:
                 self.policies.append(
                     AttachedPolicy(f"policy {name} of {source}", compile_stored_policy(document, "identity"))
@@ -53,7 +53,7 @@ class PermissionCollector:
     async def add_entity(self, kind: EntityKind, name: str) -> None:
         """Add the policies, boundary, rate limits and groups of a user or group. Does nothing if the entity does not
         exist."""
-        entity, found = self.depend_on(kind, name), None
+        entity, found = self.record_dependency_on(kind, name), None
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetEntity(entity), deadline=self.deadline)
         if found is None:
@@ -69,7 +69,7 @@ class PermissionCollector:
         for group in found.groups:
             await self.add_entity("group", group.name)
 
-    async def list_names(self, kind: EntityKind) -> set[str]:
+    async def list_entity_names(self, kind: EntityKind) -> set[str]:
         """Return the names of all groups or all policies in the account."""
         names = set[str]()
         after: str | None = ""
@@ -80,7 +80,7 @@ class PermissionCollector:
             after = page.next_after
         return names
 
-    def depend_on(self, kind: EntityKind, name: str) -> Entity:
+    def record_dependency_on(self, kind: EntityKind, name: str) -> Entity:
         """Record that creating or changing an entity invalidates these permissions, and return the entity."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))
         return entity

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from api.core.access.external import WebUser, decode_user, encode_user, stand_in_name, web_user_from_claims
+from api.core.access.external import WebUser, decode_user, encode_user, iam_name_for_external, web_user_from_claims
 from api.core.access.policies.condition_keys import Claim
 from api.protocols.iam.entities.aws_policies import MINIO_POLICIES
 from api.protocols.iam.external.permissions import PermissionCollector
@@ -40,7 +40,7 @@ async def sign_in(permissions: PermissionCollector, config: OidcConfig, claims: 
 
 async def _build_user(permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
     user = web_user_from_claims(
-        claims, await _claimed_policies(permissions, config.policy_claim, claims) if config.policy_claim else ()
+        claims, await _policies_listed_in_claim(permissions, config.policy_claim, claims) if config.policy_claim else ()
     )
     await add_permissions(permissions, user, [config])
     if len(msgspec.json.encode(user.claims)) > _UNTRIMMED_CLAIMS_BYTES_MAX:
@@ -62,7 +62,10 @@ async def _update_access_keys(permissions: PermissionCollector, user: WebUser) -
     def comparable_fields(one: WebUser) -> object:
         return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
 
-    meta, query = permissions.meta, ListAccessKeys(permissions.depend_on("user", stand_in_name(user)))
+    meta, query = (
+        permissions.meta,
+        ListAccessKeys(permissions.record_dependency_on("user", iam_name_for_external(user))),
+    )
     with suppress_refused("NoSuchEntity"):
         for key in (await meta.read(query, deadline=permissions.deadline)).keys:
             if (
@@ -92,12 +95,14 @@ async def add_permissions(permissions: PermissionCollector, user: WebUser, issue
                 "AccessDenied", f"the last sign-in of {user.name} was refused, so this access key has no permissions"
             )
         await permissions.add_named_policies(user.policies, f"the claim {config.policy_claim}", required=False)
-    await permissions.add_entity("user", stand_in_name(user))
+    await permissions.add_entity("user", iam_name_for_external(user))
     permissions.facts |= {f"jwt:{name}": value for name, value in user.claims}
     permissions.unknown |= {f"jwt:{name}" for name in user.dropped}
 
 
-async def _claimed_policies(permissions: PermissionCollector, claim: str, claims: tuple[Claim, ...]) -> list[str]:
+async def _policies_listed_in_claim(
+    permissions: PermissionCollector, claim: str, claims: tuple[Claim, ...]
+) -> list[str]:
     """Return the names of the existing policies that a claim lists. Raises Refused (AccessDenied) if there are none.
 
     The claim often lists all groups of a person. So names must match exactly, and AWS's built-in policies are ignored:
@@ -105,7 +110,7 @@ async def _claimed_policies(permissions: PermissionCollector, claim: str, claims
     """
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
-    own = await permissions.list_names("policy")
+    own = await permissions.list_entity_names("policy")
     hidden = {name.lower() for name in own}  # IAM ignores case, so an own policy ReadOnly hides built-in readonly
     known = {name.strip() for name in text.split(",")} & {
         *own,

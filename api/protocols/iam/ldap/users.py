@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.core.access.external import LdapUser, stand_in_name
+from api.core.access.external import LdapUser, iam_name_for_external
 from api.core.access.keyring import CACHE_MAX
 from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.ldap.directory import SERVER_TIMEOUT_S, Directory, DirectoryEntry, directory_unavailable_error
@@ -114,15 +114,15 @@ class LdapUsers:
         if person is None:  # the login name is not logged, because people mistakenly type passwords as names
             raise Refused("AccessDenied", "the password is wrong, or the LDAP directory has no such user")
         notes.user = f"ldap:{person.name}"
-        return await self.admit_user(person)
+        return await self.build_user_requiring_policy(person)
 
-    async def admit_user(self, person: DirectoryEntry) -> LdapUser:
+    async def build_user_requiring_policy(self, person: DirectoryEntry) -> LdapUser:
         """Check that a directory entry has at least one policy, and return its user for a new session or access key.
 
         Raises Refused (AccessDenied) if there is no policy, and Unavailable if the metadata cannot be read.
         """
         permissions = PermissionCollector(self._meta, self._account, trio.current_time() + SERVER_TIMEOUT_S)
-        user = await _user_with_groups(permissions, person)
+        user = await _build_user_with_groups(permissions, person)
         await _add_policies(permissions, user)
         if not permissions.policies:
             groups = "; ".join(person.groups)[:1000] or "none"
@@ -141,7 +141,7 @@ class LdapUsers:
         permissions.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
         if (person := lookup.person) is not None:
             permissions.facts["ldap:groups"] = tuple(map(_lowercase_attribute_names, person.groups))
-            user = await _user_with_groups(permissions, person)
+            user = await _build_user_with_groups(permissions, person)
         elif lookup.has_answered:
             raise Refused("InvalidCredentials", f"{user.name} is not in the LDAP directory")
         elif time.time() < issued_s + USER_SESSION_S_MAX:
@@ -197,17 +197,17 @@ class LdapUsers:
             lookup.has_answered = True
 
 
-async def _user_with_groups(permissions: PermissionCollector, person: DirectoryEntry) -> LdapUser:
-    names = [*map(stand_in_name, person.groups)]
+async def _build_user_with_groups(permissions: PermissionCollector, person: DirectoryEntry) -> LdapUser:
+    names = [*map(iam_name_for_external, person.groups)]
     for name in names[:_WATCHED_GROUPS_MAX]:
-        permissions.depend_on("group", name)
-    stand_ins = tuple(sorted((await permissions.list_names("group")).intersection(names)))
+        permissions.record_dependency_on("group", name)
+    stand_ins = tuple(sorted((await permissions.list_entity_names("group")).intersection(names)))
     return LdapUser(person.login, person.dn, person.name, person.policies, stand_ins)
 
 
 async def _add_policies(permissions: PermissionCollector, user: LdapUser) -> None:
     await permissions.add_named_policies(user.policies, "ldap.policies")
-    await permissions.add_entity("user", stand_in_name(user))
+    await permissions.add_entity("user", iam_name_for_external(user))
     for name in user.stand_ins:
         await permissions.add_entity("group", name)
 

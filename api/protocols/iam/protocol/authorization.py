@@ -94,7 +94,7 @@ class IamAuthorizer:
         """Run a metadata query for an authorization decision, and record that the decision depends on the queried
         entity, even if that entity does not exist."""
         subjects = call.authorization.subjects
-        subjects.add(_subject_of(query))
+        subjects.add(_entity_read_by_query(query))
         found = await call.read(self._meta, query)
         match found:
             case IdentityFound():
@@ -124,7 +124,7 @@ class IamAuthorizer:
         return policies
 
 
-def _subject_of(query: object) -> Subject:
+def _entity_read_by_query(query: object) -> Subject:
     """Return the subject (the entity or access key to watch for changes) that a query reads.
 
     A decision that depends on a user not having an access key must also query that key itself.
@@ -145,14 +145,14 @@ def _check_allowed(caller: Caller, action: str, resource: Resource, facts: Condi
     if not decision.allowed:
         raise access_denied_error(caller, action, resource.arn, str(decision))
     if exceeds_caller_permissions(
-        caller, resource.granted, delegated=_is_delegated(caller, action, resource.arn, facts)
+        caller, resource.granted, delegated=_is_granting_delegated_by_boundary(caller, action, resource.arn, facts)
     ):
         reason = "it would grant permissions that the caller does not have"
         call.notes.record_denial(reason)
         raise access_denied_error(caller, action, resource.arn, reason)
 
 
-def _is_delegated(caller: Caller, action: str, arn: str, facts: ConditionValues) -> bool:
+def _is_granting_delegated_by_boundary(caller: Caller, action: str, arn: str, facts: ConditionValues) -> bool:
     """Return whether the caller's policy has a condition on exactly the permissions boundary in the request, which lets
     the caller grant permissions to a user or role.
 

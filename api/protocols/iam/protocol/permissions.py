@@ -32,7 +32,7 @@ _ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*"
 ALL_PERMISSIONS = (ALLOW_ALL_POLICY, _ADMINISTRATION)
 
 
-def granted_by_removing(*policies: Policy) -> list[Policy]:
+def permissions_granted_by_removing(*policies: Policy) -> list[Policy]:
     """Return the permissions that somebody may gain when these policies stop applying.
 
     The result is empty if the policies have no Deny. Otherwise it allows everything, and it includes the cluster
@@ -62,7 +62,7 @@ def exceeds_caller_permissions(caller: Caller, granted: Iterable[Policy], *, del
         return False
     own = [_CombinedPermissions(policies) for policies in sources]
     return any(
-        permissions.fails_to_cover(statement, resources)
+        permissions.is_exceeded_by(statement, resources)
         for policy in granted
         for statement, (resources, _) in zip(policy.statements, _statement_resources(policy), strict=True)
         if statement.allows
@@ -90,7 +90,7 @@ class _CombinedPermissions:
         self._minio_statements = [statement for statement, _ in pairs if _minio_actions(statement)]
         self._comparisons_left = COMPARISONS_MAX
 
-    def fails_to_cover(self, statement: Statement, resources: tuple[str, ...]) -> bool:
+    def is_exceeded_by(self, statement: Statement, resources: tuple[str, ...]) -> bool:
         """Return whether `statement` allows anything on the resources that these policies do not allow."""
         denied_calls = set[str]().union(*(_minio_actions(one) for one in self._minio_statements if not one.allows))
         if calls := _minio_actions(statement):

@@ -96,7 +96,7 @@ class IamRequest:
             raise validation_error("Must specify userName when calling with non-User credentials")
         return name
 
-    async def underlying_key(self) -> CachedKey | None:
+    async def caller_long_term_key(self) -> CachedKey | None:
         """Return the access key whose expiry also ends the caller's credentials, or None if there is no such key.
 
         That is the caller's own key, or the key that created the caller's session. Raises Refused (InvalidCredentials)
@@ -196,7 +196,7 @@ class IamRequest:
         """Run a metadata query, and confirm that the request's authorization decisions are still valid."""
         return await read(self.services.meta, query, self.call)
 
-    async def read_for_decision[A](self, query: Query[A]) -> A:
+    async def read_for_authorization[A](self, query: Query[A]) -> A:
         """Run a metadata query whose result is needed for an authorization decision. Unlike `read`, this does not check
         that the request's earlier authorization decisions are still valid."""
         return await self.services.authorizer.read(query, self.call)
@@ -279,7 +279,7 @@ class IamRequest:
 
     async def _find_entity(self, entity: Entity) -> EntityFound | None:
         with suppress_refused("NoSuchEntity"):
-            return await self.read_for_decision(GetEntity(entity))
+            return await self.read_for_authorization(GetEntity(entity))
         return None
 
     async def authorize_arn(self, resource: str = "*", facts: ConditionValues | None = None, action: str = "") -> None:

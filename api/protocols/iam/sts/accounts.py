@@ -12,7 +12,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries.chunks import GetSpace
 
 
-class Accounts:
+class AccountNumberCache:
     """A cache that maps account numbers to canonical ids."""
 
     def __init__(self, meta: AccessMetadata, operator: str) -> None:

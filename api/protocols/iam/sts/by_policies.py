@@ -13,7 +13,7 @@ from api.protocols.iam.sts.credentials import DURATION_S_MIN, issue_credentials
 from api.protocols.iam.sts.tokens import TokenIdentity
 from api.protocols.iam.sts.web_identity import (
     FETCH_TIMEOUT_S,
-    Issuers,
+    WebIdentityVerifier,
     fetch,
     fetch_discovery_document,
     fetch_user_info,
@@ -24,7 +24,7 @@ from cluster.errors import Refused
 from cluster.oidc import OidcConfig, minio_role_name
 
 
-async def assume_without_role(request: IamRequest, issuers: Issuers, *, like_minio: bool) -> str:
+async def assume_without_role(request: IamRequest, issuers: WebIdentityVerifier, *, like_minio: bool) -> str:
     """Verify the token, and return the XML result with credentials that have the user's policies.
 
     By default, the credentials expire together with the token.
@@ -45,7 +45,7 @@ async def assume_without_role(request: IamRequest, issuers: Issuers, *, like_min
     return made + element("SubjectFromWebIdentityToken", user.subject) + element("Audience", user.audience)
 
 
-async def _verify_token(request: IamRequest, issuers: Issuers) -> tuple[OidcConfig, TokenIdentity]:
+async def _verify_token(request: IamRequest, issuers: WebIdentityVerifier) -> tuple[OidcConfig, TokenIdentity]:
     """Verify the request's token, and return the configuration of its issuer and the identity in the token.
 
     Issuers that assign policies never share an audience, so the token determines the issuer unless `RoleArn` selects

@@ -54,7 +54,7 @@ def explain_trust_refusal(trust: Policy, provider: str, claims: tuple[Claim, ...
     )
 
 
-def missing_restricting_claims(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
+def missing_claims_that_could_restrict(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
     """Return the names of the missing claims that could make a policy allow less if they were present."""
     facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
     found = set[str]()

@@ -125,7 +125,7 @@ async def issue_credentials(
 
     They expire no later than the caller's access key. `Session` describes the arguments.
     """
-    key = await request.underlying_key()
+    key = await request.caller_long_term_key()
     made, now = new_credentials(), int(request.services.now())
     parent, mark, expires_s = "", b"", now + duration_s
     if key is not None:

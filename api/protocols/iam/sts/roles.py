@@ -13,7 +13,7 @@ from api.core.access.principal import ConditionValues, account_id
 from api.protocols.iam.protocol.arns import arn_of, parse_role_arn, validation_error
 from api.protocols.iam.protocol.authorization import access_denied_error
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
-from api.protocols.iam.sts.accounts import Accounts
+from api.protocols.iam.sts.accounts import AccountNumberCache
 from api.protocols.iam.sts.attributes import SessionAttributes
 from api.protocols.iam.sts.claims import USER_INFO, explain_trust_refusal, unseal_claims
 from api.protocols.iam.sts.credentials import (
@@ -23,10 +23,10 @@ from api.protocols.iam.sts.credentials import (
     requested_attributes,
 )
 from api.protocols.iam.sts.session_policies import merge_session_policies
-from api.protocols.iam.sts.web_identity import Issuers
+from api.protocols.iam.sts.web_identity import WebIdentityVerifier
 from api.protocols.iam.sts.without_role import (
-    assume_own_permissions,
     is_role_missing_or_dummy,
+    issue_session_with_own_permissions,
     role_arn_has_known_account,
 )
 from api.protocols.s3.protocol.xml import element, group, optional_element
@@ -44,8 +44,8 @@ _COMMON_PARAMETERS = "RoleArn RoleSessionName DurationSeconds Policy PolicyArns"
 class RoleHandlers:
     """Handles the STS actions AssumeRole, AssumeRoleWithWebIdentity and AssumeRoleWithClientGrants."""
 
-    accounts: Accounts
-    issuers: Issuers
+    accounts: AccountNumberCache
+    issuers: WebIdentityVerifier
     like_minio: bool
 
     def operations(self) -> Operations:
@@ -65,7 +65,7 @@ class RoleHandlers:
     async def assume_role(self, request: IamRequest) -> str:
         """Handle the STS action AssumeRole."""
         if await is_role_missing_or_dummy(request, self.accounts, like_minio=self.like_minio):
-            return await assume_own_permissions(request)
+            return await issue_session_with_own_permissions(request)
         facts = {"sts:externalid": request.parameters["ExternalId"]} if "ExternalId" in request.parameters else {}
         name = check_session_name("RoleSessionName", request.required_parameter("RoleSessionName"))
 
@@ -133,7 +133,7 @@ class RoleHandlers:
             sender = await caller()
             try:
                 account = await self.accounts.find(number, request.call)
-                role = (await request.read_for_decision(GetEntity(Entity("role", account, name)))).role
+                role = (await request.read_for_authorization(GetEntity(Entity("role", account, name)))).role
             except Refused as error:
                 if error.code != "NoSuchEntity":
                     raise

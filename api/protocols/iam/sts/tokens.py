@@ -89,11 +89,11 @@ def _identity_from_claims(claims: dict[str, object], issuer: OidcConfig) -> Toke
         attributes = attributes_from_claims(claims)
     except Refused as error:
         raise invalid_token_error(error.message) from None
-    testable = testable_claims(claims | {"aud": audience, "oaud": named})
+    testable = claims_for_policy_conditions(claims | {"aud": audience, "oaud": named})
     return TokenIdentity(provider_name(issuer.issuer), subject, audience, testable, attributes)
 
 
-def testable_claims(claims: dict[str, object]) -> tuple[Claim, ...]:
+def claims_for_policy_conditions(claims: dict[str, object]) -> tuple[Claim, ...]:
     """Return the claims that policy conditions can test, with lowercase names."""
     # A lowercase name takes precedence over other spellings, so that a claim `Email` cannot override `email`.
     values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}

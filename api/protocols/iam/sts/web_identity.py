@@ -124,7 +124,7 @@ async def fetch_user_info(
 
     Raises OSError if the request fails, and ValueError if the response is not acceptable.
     """
-    from api.protocols.iam.sts.tokens import testable_claims  # imported lazily, because the import is slow
+    from api.protocols.iam.sts.tokens import claims_for_policy_conditions  # imported lazily, because the import is slow
 
     if not found.userinfo_endpoint or not re.fullmatch("[!-~]+", access_token):
         return ()
@@ -133,7 +133,7 @@ async def fetch_user_info(
     status, body = await send_request(url, config.ca_file, headers)
     if status != 200:
         raise ValueError(f"the UserInfo endpoint responded with status {status}")
-    claims, signed = dict(testable_claims(decode_json(body, dict[str, object]))), dict(identity.claims)
+    claims, signed = dict(claims_for_policy_conditions(decode_json(body, dict[str, object]))), dict(identity.claims)
     if claims.get("sub") != identity.subject:
         raise ValueError("the UserInfo response is about another user")
     if "email" in signed and signed["email"] != claims.get("email"):
@@ -175,7 +175,7 @@ class _IssuerState:
     lock: trio.Lock = field(default_factory=trio.Lock)
 
 
-class Issuers:
+class WebIdentityVerifier:
     """Verifies web identity tokens with the cached keys of the configured issuers."""
 
     def __init__(self, configs: tuple[OidcConfig, ...], get: Fetch = fetch) -> None:

@@ -9,7 +9,7 @@ from copy import replace
 from api.core.access.policies.minio import validate_minio_policy
 from api.protocols.iam.protocol.arns import validation_error
 from api.protocols.iam.protocol.request import IamRequest
-from api.protocols.iam.sts.accounts import Accounts
+from api.protocols.iam.sts.accounts import AccountNumberCache
 from api.protocols.iam.sts.credentials import (
     DURATION_S_MIN,
     USER_SESSION_S_MAX,
@@ -27,7 +27,7 @@ DURATION_S_MAX = 365 * 86_400
 """The maximum session duration, as in MinIO. A session also expires together with its access key."""
 
 
-async def is_role_missing_or_dummy(request: IamRequest, accounts: Accounts, *, like_minio: bool) -> bool:
+async def is_role_missing_or_dummy(request: IamRequest, accounts: AccountNumberCache, *, like_minio: bool) -> bool:
     """Return whether `RoleArn` is missing or is a dummy value.
 
     An ARN with the number of an existing account, or the name of one of the caller's roles, counts as mistyped rather
@@ -41,12 +41,12 @@ async def is_role_missing_or_dummy(request: IamRequest, accounts: Accounts, *, l
     if await role_arn_has_known_account(request, accounts):
         return False
     with suppress_refused("NoSuchEntity"):
-        await request.read_for_decision(GetEntity(Entity("role", request.account, re.split("[:/]", given)[-1])))
+        await request.read_for_authorization(GetEntity(Entity("role", request.account, re.split("[:/]", given)[-1])))
         return False
     return True
 
 
-async def role_arn_has_known_account(request: IamRequest, accounts: Accounts) -> bool:
+async def role_arn_has_known_account(request: IamRequest, accounts: AccountNumberCache) -> bool:
     """Return whether `RoleArn` contains the number of an account in this cluster."""
     if number := re.search(r"[0-9]{12}", request.parameters.get("RoleArn", "")):
         with suppress_refused("NoSuchEntity"):
@@ -55,7 +55,7 @@ async def role_arn_has_known_account(request: IamRequest, accounts: Accounts) ->
     return False
 
 
-async def assume_own_permissions(request: IamRequest) -> str:
+async def issue_session_with_own_permissions(request: IamRequest) -> str:
     """Handle AssumeRole without a role, and return the XML result. The action needs no Allow, but a policy can deny
     it."""
     duration_s = request.int_parameter("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, DURATION_S_MAX)

@@ -24,7 +24,9 @@ _VISIBLE = bytes(range(0x21, 0x7F))
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
     """Return the encodings of a path that a client may have signed, starting with the one that AWS documents."""
-    return _distinct_forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", encode_as_sent(path) or "/")
+    return _distinct_encodings(
+        quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", encode_as_sent(path) or "/"
+    )
 
 
 def canonical_queries(query: bytes) -> tuple[str, ...]:
@@ -35,7 +37,7 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
     covered = [(name, value) for name, _, value in items if _decode_query_component(name) != SIGNATURE_PARAMETER]
     pairs = [(_canonicalize_query_component(name), _canonicalize_query_component(value)) for name, value in covered]
     sent = b"&".join([b"%s=%s" % item for item in sorted(covered)])
-    forms = _distinct_forms(_join_parameters(sorted(pairs)), encode_as_sent(sent))
+    forms = _distinct_encodings(_join_parameters(sorted(pairs)), encode_as_sent(sent))
     if len(dict(pairs)) == len(pairs):
         return forms
     # Also accept a query that is sorted only by name, because MinIO's Go client does not sort the values of a repeated
@@ -80,7 +82,7 @@ def _join_parameters(pairs: list[tuple[str, str]]) -> str:
     return "&".join([f"{name}={value}" for name, value in pairs])
 
 
-def _distinct_forms(encoded: str, sent: str) -> tuple[str, ...]:
+def _distinct_encodings(encoded: str, sent: str) -> tuple[str, ...]:
     return (encoded,) if sent == encoded else (encoded, sent)
 
 

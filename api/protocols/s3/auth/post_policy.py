@@ -126,7 +126,7 @@ class Policy:
             if not condition.is_satisfied_by(given):
                 raise _condition_failed_error(condition.text)
         named = {condition.field for condition in self.conditions}
-        extra = sorted(name for name in given if name not in named and not _is_exempt(name))
+        extra = sorted(name for name in given if name not in named and not _is_field_exempt_from_conditions(name))
         if extra:
             raise Refused("AccessDenied", f"Invalid according to Policy: Extra input fields: {', '.join(extra)}")
 
@@ -183,12 +183,14 @@ def read_json(text: str) -> Any:
             if pieces[-1:] == [","] and pieces[-2:-1] not in (["["], ["{"], [","], [":"]):
                 pieces.pop()
         pieces.append(_ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[0]), piece) if piece[0] == '"' else piece)
-    value = json.loads(" ".join(pieces), object_pairs_hook=reject_repeated_fields, parse_constant=_refuse_constant)
+    value = json.loads(
+        " ".join(pieces), object_pairs_hook=reject_repeated_fields, parse_constant=_refuse_non_json_constant
+    )
     json.dumps(value, ensure_ascii=False).encode()  # raises ValueError if a string contains an unpaired surrogate
     return value
 
 
-def _refuse_constant(constant: str) -> Never:
+def _refuse_non_json_constant(constant: str) -> Never:
     raise ValueError(f"{constant} is not JSON")
 
 
@@ -250,7 +252,7 @@ def _parse_size_limit(value: Any, condition: list[Any]) -> int:
     return value
 
 
-def _is_exempt(name: str) -> bool:
+def _is_field_exempt_from_conditions(name: str) -> bool:
     return name in _EXEMPT or name.startswith(_EXEMPT_PREFIXES)
 
 

@@ -142,12 +142,12 @@ def hoisted_headers(request: Request) -> dict[str, str]:
     found = signature_v2.hoisted_headers(parameters)
     found |= {name.lower(): value for name, value in parameters.items() if name.lower() in CONDITION_HEADERS}
     ignored = (_SIGNATURE_PARAMETERS if is_v4 else frozenset()) | (
-        _placeholder_checksum_headers(found) if request.method == "PUT" else frozenset()
+        _empty_body_checksum_headers(found) if request.method == "PUT" else frozenset()
     )
     return {name: value.strip(" ") for name, value in found.items() if name not in ignored}
 
 
-def _placeholder_checksum_headers(hoisted: Mapping[str, str]) -> frozenset[str]:
+def _empty_body_checksum_headers(hoisted: Mapping[str, str]) -> frozenset[str]:
     """Return the names of the hoisted checksum headers to ignore in a PUT: checksums of an empty body, and
     x-amz-sdk-checksum-algorithm.
 

@@ -24,7 +24,7 @@ _COMMON_ORIGINAL_VALUES = {
 }
 
 
-def possible_original_requests(request: Request, signed: Sequence[str]) -> Iterator[Request]:
+def possible_requests_before_proxy(request: Request, signed: Sequence[str]) -> Iterator[Request]:
     """Yield the requests that the client may have sent before a proxy changed the signed headers."""
     choices = {name: values for name in signed if (values := _possible_header_values(request, name))}
     for chosen in islice(product(*choices.values()), _ATTEMPTS_MAX):

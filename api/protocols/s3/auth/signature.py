@@ -25,7 +25,7 @@ from api.protocols.s3.auth.claims import Claim, ClaimV2, ClaimV4
 from api.protocols.s3.auth.payload import HEADER as PAYLOAD_HEADER
 from api.protocols.s3.auth.payload import UNSIGNED_PAYLOAD, Chunked, Payload, parse_payload
 from api.protocols.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
-from api.protocols.s3.auth.proxied import possible_original_requests, proxy_hint
+from api.protocols.s3.auth.proxied import possible_requests_before_proxy, proxy_hint
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EMPTY_SHA256,
@@ -213,7 +213,7 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
             if cached is None:
                 _keys.store(secret, claim.scope, key)
             return key
-    for previous in possible_original_requests(request, claim.signed_headers):
+    for previous in possible_requests_before_proxy(request, claim.signed_headers):
         for canonical in canonical_requests(previous, claim.signed_headers, claim.payload_hash):
             if signatures_equal(
                 claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))

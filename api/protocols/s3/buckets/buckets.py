@@ -22,7 +22,7 @@ from api.protocols.s3.formats.regions import US_EAST_1, Regions
 from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from api.protocols.s3.formats.tagging import parse_tags
 from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
-from api.protocols.s3.permissions.originals import ImportHeaders
+from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import parse_document, read_body, read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
@@ -51,7 +51,7 @@ class BucketHandlers:
     buckets: Buckets
     new_buckets: NewBucketAuthorizer
     regions: Regions
-    originals: ImportHeaders
+    originals: ImportHeaderAuthorizer
 
     def by_operation(self) -> dict[str, Handler]:
         return {
@@ -132,13 +132,13 @@ class BucketHandlers:
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise
-            await self._check_may_recreate(request, region, configured=bool(tags or access.lock))
+            await self._check_create_of_existing_bucket(request, region, configured=bool(tags or access.lock))
         if tags:
             await TAGS.put(self.buckets, request.bucket, tags, request.call)
         await self.new_buckets.apply_access_settings(request, access)
         return empty_response(("location", f"/{request.bucket}"))
 
-    async def _check_may_recreate(self, request: S3Request, region: str, *, configured: bool) -> None:
+    async def _check_create_of_existing_bucket(self, request: S3Request, region: str, *, configured: bool) -> None:
         """Check that CreateBucket may succeed although the bucket already exists. Raises Refused otherwise.
 
         `configured` means that the request has tags or enables object lock, which is allowed only for a new bucket.

@@ -101,7 +101,7 @@ class ListingHandlers:
             with_attributes=with_attributes,
         )
         page = await listed(after, parameters.limit)
-        if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last_entry(page):
+        if page.next_after is None or not _is_page_full(parameters, page) or page.next_after == _last_entry(page):
             return page
         # The page is full, but the metadata may hold only unlisted rows after its last entry. Check whether any entry
         # follows, so that the last page is not marked as truncated.
@@ -194,7 +194,7 @@ def _entry_count(page: ObjectsFound) -> int:
     return len(page.objects) + len(page.prefixes)
 
 
-def _is_full(parameters: ListParameters, page: ObjectsFound) -> bool:
+def _is_page_full(parameters: ListParameters, page: ObjectsFound) -> bool:
     return _entry_count(page) >= parameters.limit
 
 
@@ -211,7 +211,7 @@ def _next_marker(parameters: ListParameters, page: ObjectsFound) -> str | None:
     """
     if page.next_after is None:
         return None
-    if not _is_full(parameters, page):
+    if not _is_page_full(parameters, page):
         return page.next_after
     return _last_entry(page) if parameters.delimiter else None
 

@@ -62,7 +62,7 @@ def parse_original(text: str) -> OriginalAttributes:
     return original
 
 
-def why_originals_unsupported(answer: str | None) -> str:
+def why_version_ids_cannot_be_kept(answer: str | None) -> str:
     """Return why a cluster cannot preserve version ids, dates and ETags, given its `KEEPS_ORIGINALS` response header.
     Return '' if it can."""
     return _UNSUPPORTED_REASONS.get(

@@ -27,7 +27,7 @@ must fit into the audit log's queue."""
 
 
 @dataclass(frozen=True, slots=True)
-class ForcedDeletes:
+class ForcedDeleteHandlers:
     """The handlers for DeleteBucket and DeleteObject requests that have MinIO's force-delete header."""
 
     operations: Operations

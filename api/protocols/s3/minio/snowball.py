@@ -73,13 +73,13 @@ async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Ha
             for piece in archives.decompress(sent):
                 _memory.append(unpacked, piece)
                 await trio.lowlevel.checkpoint()
-        await _Extraction(handlers, request, unpacked if is_compressed else sent).run()
+        await _ArchiveExtractor(handlers, request, unpacked if is_compressed else sent).run()
     request.call.deadline = handlers.objects.with_new_deadline(request.call).deadline
     return empty_response(("etag", f'"{digests.md5.hex()}"'))
 
 
 @dataclass(frozen=True, slots=True)
-class _Extraction:
+class _ArchiveExtractor:
     """Extracts one archive into objects in two passes: the first validates and authorizes, the second stores. Only the
     keys are kept between the passes."""
 
@@ -131,7 +131,7 @@ class _Extraction:
                 self.request.bucket,
                 key,
                 new,
-                _MemberStream(self.tar, member.start, member.start + member.size),
+                _ArchivedFileStream(self.tar, member.start, member.start + member.size),
                 size=member.size,
                 expected=ExpectedDigests(algorithms=DEFAULT),
                 condition=NO_CONDITION,
@@ -163,14 +163,14 @@ class _Extraction:
 
 
 @dataclass(slots=True)
-class _MemberStream:
+class _ArchivedFileStream:
     """An async iterator over the bytes of one archived file, for use as the body of a write."""
 
     tar: bytearray
     at: int
     end: int
 
-    def __aiter__(self) -> "_MemberStream":
+    def __aiter__(self) -> "_ArchivedFileStream":
         return self
 
     async def __anext__(self) -> bytes:

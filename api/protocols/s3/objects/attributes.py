@@ -45,7 +45,7 @@ class AttributesHandler:
         after = parse_integer(request.headers, "x-amz-part-number-marker", 0)
         found = await find_version(self.objects, request)
         need: NeededParts = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
-        unlocked = await self.objects.unlock(
+        unlocked = await self.objects.decrypt_object_key(
             found, request.key, parse_customer_key(request.request), request.call, need
         )
         version = unlocked.found.version

@@ -39,7 +39,7 @@ from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import checksum_elements, parse_algorithm
 from api.protocols.s3.protocol.errors import invalid_argument
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.lookup import add_s3_error_details, translate_if_match_error
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import xml_response
@@ -71,7 +71,7 @@ class CopyHandler:
     authorizer: Authorizer
     new_objects: NewObjectAuthorizer
     limits: Limits
-    long_responses: LongResponses
+    long_responses: SlowOperationResponder
     lifecycles: Lifecycles
 
     async def put(self, request: S3Request) -> Response:

@@ -81,7 +81,7 @@ class DownloadHandlers:
             need: NeededParts = (
                 ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
             )
-            unlocked = await self.objects.unlock(found, request.key, customer_key, request.call, need)
+            unlocked = await self.objects.decrypt_object_key(found, request.key, customer_key, request.call, need)
         headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
         if found.bucket.versioning != "off":
             headers += version_headers(reported_version_id(found.bucket, version))

@@ -18,7 +18,7 @@ from api.protocols.s3.objects.copy import SOURCE_VERSION, write_copy_result
 from api.protocols.s3.objects.get import parse_part_number
 from api.protocols.s3.objects.put import require_body_size
 from api.protocols.s3.protocol.checksums import checksum_elements, checksum_headers, expected_digests
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.lookup import add_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import empty_response, xml_response
@@ -37,7 +37,7 @@ class PartHandlers:
     buckets: Buckets
     authorizer: Authorizer
     limits: Limits
-    long_responses: LongResponses
+    long_responses: SlowOperationResponder
 
     async def put(self, request: S3Request) -> Response:
         """Handle UploadPart."""

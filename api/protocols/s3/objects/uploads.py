@@ -36,7 +36,7 @@ from api.protocols.s3.protocol.checksums import (
     parse_completion_checksum,
 )
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.lookup import translate_if_match_error
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import no_content, xml_response
@@ -63,7 +63,7 @@ class UploadHandlers:
     reads: UploadReads
     new_objects: NewObjectAuthorizer
     limits: Limits
-    long_responses: LongResponses
+    long_responses: SlowOperationResponder
     domains: tuple[str, ...]
     lifecycles: Lifecycles
 
@@ -163,7 +163,7 @@ class UploadHandlers:
         else:
             found = await self.reads.find(request.bucket, request.key, upload, request.call)
             listed = PartsListed(found.bucket, found.upload, (), more=False)
-        listed = await self.reads.maybe_unlock(listed, parse_customer_key(request.request), request.call)
+        listed = await self.reads.try_decrypt_checksums(listed, parse_customer_key(request.request), request.call)
         key = xml.optional_element("EncodingType", page.encoding) + page.element("Key", request.key)
         aborts = abort_headers(await self.lifecycles.expiration_of_upload(listed.bucket, listed.upload, request.call))
         return xml_response(_write_list_parts_result(request, listed, key, after, page.limit), *aborts)

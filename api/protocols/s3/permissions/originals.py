@@ -34,7 +34,7 @@ _OBJECT_CHANGING_OPERATIONS = (
 
 
 @dataclass(frozen=True, slots=True)
-class ImportHeaders:
+class ImportHeaderAuthorizer:
     """Validates and authorizes the import headers (`ORIGINAL`, `QUIET`) before an operation's handler runs."""
 
     meta: AccessMetadata

@@ -21,7 +21,7 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import error_response
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.messages import Headers, Response
-from cluster.containment import contain_error
+from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import OutcomeUnknown, TrilithError
 
 RESPONSE_DELAY_S_MAX = 10.0
@@ -42,7 +42,7 @@ _KEEPALIVE: Headers = (("x-in-progress", "1"),)
 type Work = Callable[[], Awaitable[Response]]
 
 
-class LongResponses:
+class SlowOperationResponder:
     """Runs slow operations, and keeps their connections alive until they finish. Start `run` before calling
     `handle`."""
 
@@ -108,7 +108,7 @@ class _RunningOperation:
         except Exception as error:  # noqa: BLE001 - `outcome` raises it: the request fails, not the process
             self._result = error
         except BaseExceptionGroup as errors:  # the operation failed during process shutdown
-            contain_error(errors, "handler_failed", (TrilithError,))
+            log_or_reraise_connection_error(errors, "handler_failed", (TrilithError,))
         finally:
             self.ended.set()
 

@@ -101,13 +101,15 @@ def find_unknown_parameter(operation: Operation | None, query: Mapping[str, str]
     """Return a query parameter that may select an S3 operation that Trilith's table of operations does not list, or
     None. `operation` is the result of `route`."""
     if operation is None:
-        return next((name for name in query if name not in _IMPLEMENTED_SUBRESOURCES and not _is_ignored(name)), None)
+        return next(
+            (name for name in query if name not in _IMPLEMENTED_SUBRESOURCES and not _is_parameter_ignored(name)), None
+        )
     if operation.support == "not implemented":  # the operation is refused later, with its name in the error
         return None
     for name, value in query.items():
         if (
             _has_parameter(operation, name)
-            or _is_ignored(name)
+            or _is_parameter_ignored(name)
             or (name == "versionId" and operation.target == "object")
         ):
             continue  # only objects have versions, and handlers that create one refuse versionId themselves
@@ -140,6 +142,6 @@ def _has_parameter(operation: Operation, name: str) -> bool:
     return name in operation.query or name in operation.parameters or any(name == each for each, _ in operation.values)
 
 
-def _is_ignored(name: str) -> bool:
+def _is_parameter_ignored(name: str) -> bool:
     lower = name.lower()
     return lower in _IGNORED or lower.startswith("x-")

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from api.protocols.origin.addresses import (
     ObjectPortListener,
     certificate_to_trust,
-    default_origins,
+    default_origin_urls,
+    origin_urls_for_token,
     public_listener,
-    token_origins,
 )
 from api.protocols.origin.edge_status import SILENT_AFTER_S, describe_edges
 from api.protocols.origin.registry import EdgeRegistry
@@ -70,17 +70,20 @@ def test_an_edge_without_recent_reports_is_silent():
 
 def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):
     chain, hosts = tmp_path / "both.pem", ["10.0.0.1", "", "fd00::2", "10.0.0.1"]
-    assert default_origins(ObjectPortListener("::", 80, None), hosts) == ("http://10.0.0.1:80", "http://[fd00::2]:80")
-    assert default_origins(ObjectPortListener("127.0.0.1", 80, None), hosts) == ("http://127.0.0.1:80",)
-    assert default_origins(ObjectPortListener("10.0.0.7", 80, None), [""]) == ("http://10.0.0.7:80",)
+    assert default_origin_urls(ObjectPortListener("::", 80, None), hosts) == (
+        "http://10.0.0.1:80",
+        "http://[fd00::2]:80",
+    )
+    assert default_origin_urls(ObjectPortListener("127.0.0.1", 80, None), hosts) == ("http://127.0.0.1:80",)
+    assert default_origin_urls(ObjectPortListener("10.0.0.7", 80, None), [""]) == ("http://10.0.0.7:80",)
     options = "-x509 -newkey ed25519 -noenc -subj /CN=x -keyout both.pem -out both.pem -addext"
     names = "subjectAltName=DNS:s3.example.com,DNS:*.s3.example.com,IP:10.0.0.9"
     subprocess.run(["openssl", "req", *options.split(), names], cwd=tmp_path, check=True, capture_output=True)
-    assert default_origins(ObjectPortListener("::", 1, chain), hosts) == (
+    assert default_origin_urls(ObjectPortListener("::", 1, chain), hosts) == (
         "https://s3.example.com:1",
         "https://10.0.0.9:1",
     )
-    assert default_origins(ObjectPortListener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
+    assert default_origin_urls(ObjectPortListener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
     assert ("PRIVATE" in chain.read_text(), "PRIVATE" in certificate_to_trust(chain)) == (True, False)
 
 
@@ -89,7 +92,7 @@ def test_a_token_leads_to_the_public_port_and_trusts_the_ca_of_the_cluster(tmp_p
     (folder := config.path(config.identity.tls)).mkdir(mode=0o700)
     add_certificate_names(folder, ["10.0.0.1"])
     listener = public_listener(config, "api-1", 9000)
-    assert default_origins(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
+    assert default_origin_urls(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
     assert certificate_to_trust(listener.ca_certificate) == (folder / CA_CERTIFICATE).read_text()
 
 
@@ -104,4 +107,4 @@ def test_a_public_url_that_is_one_host_does_not_tie_an_edge_to_that_host(tmp_pat
     (folder := started.path(started.identity.tls)).mkdir(mode=0o700)
     add_certificate_names(folder, ["s3.example.com", *hosts])
     expected = (url,) if is_fixed else ("https://10.0.0.1:9000", "https://10.0.0.2:9000")
-    assert token_origins(public_listener(started, "api-1", 9000), hosts) == (expected, is_fixed)
+    assert origin_urls_for_token(public_listener(started, "api-1", 9000), hosts) == (expected, is_fixed)

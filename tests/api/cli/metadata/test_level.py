@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from api.cli.metadata.level import raise_level_to
+from api.cli.metadata.level import raise_feature_level_to
 from cluster.errors import OutcomeUnknown, Refused
 from cluster.identity import OPERATOR_NAME
 from cluster.local.create import ClusterOptions, initialize_cluster
@@ -39,7 +39,7 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
             unsure = Unsure(config, identity(config, OPERATOR_NAME))
             await nursery.start(unsure.run)
             with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` to finish"):
-                await raise_level_to(unsure, LEVEL)
+                await raise_feature_level_to(unsure, LEVEL)
             command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", config.base]
             for named in ([str(LEVEL)], []):
                 options = {"check": False, "capture_stdout": True, "capture_stderr": True}
@@ -58,7 +58,7 @@ async def test_a_refusal_names_the_members_that_are_old_or_down():
     versions = {"meta-1": __version__, "meta-2": "0.3.0", "meta-3": ""}
     members = [SimpleNamespace(name=name, version=version) for name, version in versions.items()]
     with pytest.raises(Refused) as refused:
-        await raise_level_to(SimpleNamespace(commit=commit), LEVEL, members)
+        await raise_feature_level_to(SimpleNamespace(commit=commit), LEVEL, members)
     assert refused.value.message == "unknown; meta-2 runs 0.3.0; meta-3 does not respond"
 
 

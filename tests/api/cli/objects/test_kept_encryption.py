@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.client.encryption import named_key_headers
+from api.client.encryption import kms_or_sse_s3_headers
 from tests.api.cli.jobs.running import with_steward
 
 PAYROLL, S3 = {"mode": "SSE-KMS", "key": "payroll"}, {"mode": "SSE-S3"}
@@ -66,7 +66,7 @@ async def test_a_changed_file_keeps_the_key_of_its_object(monkeypatch, tmp_path)
 async def test_a_restore_undoes_a_decryption_and_warns_of_a_weaker_key(monkeypatch):
     async with keyed(monkeypatch) as (trilith, site, encryption):
         for key in ("decrypted", "stronger"):
-            await site.cluster.put(f"/buckets/photos/objects/{key}", b"good", **named_key_headers(None))
+            await site.cluster.put(f"/buckets/photos/objects/{key}", b"good", **kms_or_sse_s3_headers(None))
         await site.put("encrypted")
         await site.snapshot()
         for key, option in (("decrypted", "--no-encrypt"), ("stronger", "--key=payroll"), ("encrypted", "--encrypt")):

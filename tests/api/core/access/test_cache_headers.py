@@ -6,7 +6,7 @@ import json
 import time
 from urllib.parse import urlsplit
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
 from api.client.presigned import presigned_link
 from chaos.harness.signing import Signer
@@ -35,7 +35,7 @@ def signed(path):
 
 
 def link(key, **more):
-    access = Access("http://test", ACCESS, SECRET)
+    access = ConnectionSettings("http://test", ACCESS, SECRET)
     url = urlsplit(presigned_link(access, "GET", Name("default", key), 600, time.time(), more=more))
     return f"{url.path}?{url.query}"
 

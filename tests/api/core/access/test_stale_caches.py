@@ -14,7 +14,7 @@ from urllib.parse import urlencode
 import pytest
 import trio
 
-from api.app import compose
+from api.app import build_api_process
 from api.core.access.call import Call
 from api.core.access.principal import Principal, account_id
 from api.core.operations.buckets import Buckets
@@ -76,7 +76,7 @@ async def two_processes() -> AsyncIterator[tuple[Process, Process]]:
     with patch("api.core.operations.buckets.CACHE_S", TIMEOUT_S):
         async with running_cluster(apis=2, space_age_s=TIMEOUT_S) as cluster, trio.open_nursery() as nursery:
             config, root = cluster.config, Credentials(ACCESS, SECRET)
-            other = compose(config, "api-2", NodeIdentity(config.cluster_id, "api-2"), root, CLUSTER_KEY)
+            other = build_api_process(config, "api-2", NodeIdentity(config.cluster_id, "api-2"), root, CLUSTER_KEY)
             await nursery.start(other.meta.run)
             here, there = Process(config, cluster.apps, nursery), Process(config, other, nursery)
             await add_ann_and_bob(there)

@@ -173,7 +173,7 @@ async def test_memory_that_was_not_needed_between_two_trims_is_returned() -> Non
     async def use(count: int) -> None:
         held = [await pool.acquire(CHUNK_BYTES) for _ in range(count)]
         for buffer in held:
-            await buffer.prepare()
+            await buffer.allocate_huge_pages()
         for buffer in held:
             buffer.release()
 
@@ -196,7 +196,7 @@ async def test_spare_memory_of_another_size_makes_way() -> None:
 
 async def test_a_prepared_buffer_is_the_memory_of_its_file() -> None:
     buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
-    await buffer.prepare()
+    await buffer.allocate_huge_pages()
     buffer.view[:] = data = random_bytes(CHUNK_BYTES)
     assert os.pread(buffer.file, CHUNK_BYTES, 0) == data
 

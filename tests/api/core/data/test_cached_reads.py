@@ -133,7 +133,7 @@ async def test_fragments_need_no_daemon_either(tmp_path, asked):
 
 def test_a_folder_is_offered_only_if_its_files_open_without_a_wait(tmp_path, monkeypatch):
     assert folder_for_cached_reads(Path("/proc")) == b""
-    monkeypatch.setattr(cached_files, "has_local_cache", lambda _: True)
+    monkeypatch.setattr(cached_files, "serves_cached_reads_without_io", lambda _: True)
     if folder := folder_for_cached_reads(tmp_path):  # unless the kernel is old
         with pytest.raises(BlockingIOError):
             Disk().open_nowait(folder + b"/never-looked-up")

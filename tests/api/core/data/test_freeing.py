@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.core.data.freeing import may_delete_replicas
+from api.core.data.freeing import is_replica_deletion_safe
 from metaraft.protocol.messages import MemberStatus, MirrorStatus
 
 MIRRORS = {
@@ -29,4 +29,4 @@ def test_a_majority_must_be_sure_and_no_mirror_ahead(states, frees):
         MemberStatus(1, one, one if one == "unreachable" else "follower", mirror=MIRRORS.get(one))
         for one in states.split()
     ]
-    assert may_delete_replicas(members) is frees
+    assert is_replica_deletion_safe(members) is frees

@@ -43,7 +43,7 @@ async def test_the_interval_of_renewals_depends_on_the_disks(
 ) -> None:
     pending = Renewals(states, timings)
     with trio.move_on_after(2000):
-        await pending.renew_forever()
+        await pending.keep_protected_from_gc()
     assert pending.times[:3] == times
 
 
@@ -51,7 +51,7 @@ async def test_renewals_are_frequent_from_the_moment_when_a_disk_is_nearly_full(
     states: list[bool | None] = [False]
     pending = Renewals(states, Timings())
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(pending.renew_forever)
+        nursery.start_soon(pending.keep_protected_from_gc)
         await trio.sleep(100)
         assert pending.times == []
         states[0] = True
@@ -72,7 +72,7 @@ async def test_the_horizon_never_passes_an_upload_in_progress(autojump_clock: Mo
     pending = Renewals(states, timings)
     passed = 0
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(pending.renew_forever)
+        nursery.start_soon(pending.keep_protected_from_gc)
         while (now := trio.current_time()) < 5000:
             states[0] = full_from_s <= now < 4000
             if now % round_period_s(timings, nearly_full=True) == 0:

@@ -10,7 +10,7 @@ import trio
 
 from api.core.data.replica_reader import ReadContext, ReplicaReader
 from api.core.data.segments import Segment
-from api.core.data.stripe_sources import StripeSources
+from api.core.data.stripe_sources import StripeFragmentReader
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB, Timings
 from metaraft.protocol.model import ErasureCoded
 
@@ -50,7 +50,7 @@ async def test_only_a_holder_that_is_slow_by_itself_is_skipped(autojump_clock, o
     nodes = MagicMock(read_candidates=lambda numbers: [holders[number] for number in numbers])
     context = ReadContext(nodes, Timings(), 1, "", lambda _id, node, fault, _reason: faults.append((node.name, fault)))
     fragments = [SimpleNamespace(fragment_id=b"", holders=(one.disk_id,)) for one in holders]
-    sources = StripeSources(SimpleNamespace(scheme=scheme, size=CHUNK_BYTES, fragments=fragments), context, None)
+    sources = StripeFragmentReader(SimpleNamespace(scheme=scheme, size=CHUNK_BYTES, fragments=fragments), context, None)
     streamed = ReplicaReader(Segment(b"", 0, MIB, scheme, MIB), (0,), PIECE, context)
 
     async def prefetch(index):

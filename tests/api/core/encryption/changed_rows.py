@@ -12,7 +12,7 @@ from tests.api.core.encryption.modes import CUSTOMER_KEY, root_call
 async def read(store, found, customer_key=CUSTOMER_KEY):
     """Read an object as if the metadata had returned these rows. Returns the first piece."""
     objects = store.cluster.apps.operations.objects
-    key = (await objects.unlock(found, "k", customer_key, root_call())).key
+    key = (await objects.decrypt_object_key(found, "k", customer_key, root_call())).key
     async with open_as_stream(objects.open_content(found, Span(0, found.version.size), root_call(), key)) as pieces:
         return bytes(await anext(pieces))
 

@@ -27,7 +27,7 @@ def vector():
 
 def test_the_cipher_gives_the_documented_vector():
     key, part_key, md5 = ObjectKey(b"\2" * 32, hides_digests=True), PartKey(b"\3" * 32), hashlib.md5(TEXT).digest()
-    ciphertext = part_key.apply(0, TEXT)
+    ciphertext = part_key.apply_keystream(0, TEXT)
     with patch("os.urandom", lambda size: b"\4" * size):
         assert vector() == {
             "ciphertext": ciphertext,

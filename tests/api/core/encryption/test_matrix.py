@@ -145,7 +145,7 @@ async def test_bytes_that_a_slow_client_gives_back_are_decrypted_once():
     async with running_store() as store:
         await store.multipart("k", [data[:700_001], data[700_001:]], S3)
         objects, call = store.cluster.apps.operations.objects, root_call()
-        unlocked = await objects.unlock(await store.found("k"), "k", None, call)
+        unlocked = await objects.decrypt_object_key(await store.found("k"), "k", None, call)
         async with objects.open_content(unlocked.found, Span(0, len(data)), call, unlocked.key)() as download:
             async for piece in download:
                 taken = min(len(piece), 150_001)

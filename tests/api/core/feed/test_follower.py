@@ -8,7 +8,7 @@ import trio
 from api.core.feed import follower
 from api.core.feed.watch import FeedWatch
 from api.runtime.workers.worker import run_workers
-from api.steward.feed_trimming import FeedTrimming, _fair_shares
+from api.steward.feed_trimming import FeedTrimming, _cap_sizes_fairly
 from api.steward.subscriptions import Subscriptions
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
@@ -238,6 +238,6 @@ async def test_an_idle_follower_waits_at_a_real_leader_and_does_not_poll(monkeyp
 
 
 def test_only_the_largest_feeds_are_cut_to_fit_the_cap():
-    assert _fair_shares([10, 20, 30], 60) == [10, 20, 30]
-    assert _fair_shares([500, 10, 100, 0], 110) == [50, 10, 50, 0]
-    assert _fair_shares([5, 5], 0) == [0, 0]
+    assert _cap_sizes_fairly([10, 20, 30], 60) == [10, 20, 30]
+    assert _cap_sizes_fairly([500, 10, 100, 0], 110) == [50, 10, 50, 0]
+    assert _cap_sizes_fairly([5, 5], 0) == [0, 0]

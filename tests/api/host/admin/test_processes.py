@@ -10,7 +10,7 @@ from click.testing import CliRunner, Result
 
 from api.cli.local.status import local_process_states
 from api.cli.main import main
-from api.client.endpoint import Access, how_to_start
+from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
 from api.host.admin import processes as nodes
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import FILE_NAME, dump
@@ -105,11 +105,11 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
 ) -> None:
     steps = [answering(200, msgspec.json.encode(status(down))) for down in ("chunk-2", "chunk-2", "")]
     with scripted(*steps) as script:
-        monkeypatch.setattr(nodes, "find_access", lambda *_, **__: Access(script.endpoint, "AK", "SK"))
-        nodes._refuse_outage(config(tmp_path), "chunk-1")
+        monkeypatch.setattr(nodes, "find_access", lambda *_, **__: ConnectionSettings(script.endpoint, "AK", "SK"))
+        nodes._require_no_outage_without_node(config(tmp_path), "chunk-1")
     monkeypatch.setattr(nodes, "_SETTLE_S", 0)
     with scripted(*steps[:1]) as script, pytest.raises(Refused, match="add --force"):
-        nodes._refuse_outage(config(tmp_path), "chunk-1")
+        nodes._require_no_outage_without_node(config(tmp_path), "chunk-1")
 
 
 def test_a_disk_is_not_stopped_if_only_one_zone_would_take_chunks(tmp_path: Path) -> None:
@@ -128,12 +128,12 @@ def test_the_host_of_another_node_is_named(tmp_path: Path, monkeypatch: pytest.M
 
 def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
     (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
-    assert how_to_start(tmp_path) == f"`trilith up {tmp_path}` starts it"
+    assert advice_for_unresponsive_cluster(tmp_path) == f"`trilith up {tmp_path}` starts it"
     (tmp_path / "run").mkdir()
     (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {process_start_time(os.getpid())}")
-    assert f"`trilith status {tmp_path}`" in how_to_start(tmp_path)
+    assert f"`trilith status {tmp_path}`" in advice_for_unresponsive_cluster(tmp_path)
     (tmp_path / "run" / "api-1.stopped").touch()
-    assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
+    assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in advice_for_unresponsive_cluster(tmp_path)
     assert "`trilith process start api-1 " in CliRunner().invoke(main, ["ls", "--dir", str(tmp_path)]).stderr
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.host.backup import blobs, streams
-from api.host.backup.catalog import Catalog
+from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.opening import canonical_destination, open_destination
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Corrupt, Refused
@@ -65,12 +65,12 @@ def test_records_are_sorted_and_found_as_in_memory(tmp_path_factory, records):
 def test_a_cut_pack_without_its_index_yields_exactly_its_whole_chunks(tmp_path_factory, chunks, noise, data):
     folder = tmp_path_factory.mktemp("cut")
     with open_destination(str(folder), folder) as destination:
-        Catalog(destination).write_pack((compute_id_and_hashes(one)[0], one) for one in chunks)
+        ChunkCatalog(destination).write_pack((compute_id_and_hashes(one)[0], one) for one in chunks)
         destination.write("index/noise", noise)
         [pack] = folder.glob("*/packs/*/*")
         size = data.draw(st.integers(0, pack.stat().st_size))
         pack.write_bytes(pack.read_bytes()[:size])
-        catalog = Catalog(destination)
+        catalog = ChunkCatalog(destination)
         selection = catalog.select(sorted(compute_id_and_hashes(one)[0] for one in chunks))
         read = [content.data for entries in selection.by_pack() for content in catalog.read_chunks(entries)]
     assert read == chunks[: sum(end <= size for end in accumulate(len(one) + blobs.OVERHEAD_BYTES for one in chunks))]
@@ -95,7 +95,7 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
     key = tmp_path / "cluster.key"
     assert "every byte" in invoke("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
     with open_destination(str(tmp_path / name), tmp_path, key_file=key) as destination:
-        catalog, run = Catalog(destination), destination.choose_run(None)
+        catalog, run = ChunkCatalog(destination), destination.choose_run(None)
         packs = catalog.select(destination.chunk_ids(run)).by_pack()
         assert {one.data for entries in packs for one in catalog.read_chunks(entries)} == chunks
         assert (catalog.indexed, len(destination.keys_for_run(run).previous)) == (len(chunks), 1)

@@ -16,7 +16,7 @@ from api.cli.slow_requests import post_long_running
 from api.client.encryption import customer_key_headers
 from api.client.names import Name
 from api.client.s3 import S3Client, s3_path
-from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_document
+from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_object_subresource
 from api.host.backup import version_writer
 from api.host.backup.metadata_rows import open_backup_rows
 from api.host.backup.objects import open_run
@@ -201,7 +201,7 @@ async def test_only_a_lifecycle_rule_for_the_restored_keys_is_named(tmp_path):
         await site.delete("a", "tmp/b")
         rule = "<Status>Enabled</Status><Filter><Prefix>tmp/</Prefix></Filter><Expiration><Days>9</Days></Expiration>"
         rules = f"<LifecycleConfiguration><Rule>{rule}</Rule></LifecycleConfiguration>".encode()
-        await blocking(put_document, s3, "/default", {"lifecycle": ""}, rules)
+        await blocking(put_object_subresource, s3, "/default", {"lifecycle": ""}, rules)
         assert (await get(site, "default/a", "--into", "default"))["notes"] == []
         assert "may delete the objects again" in (await get(site, "default/t", "--into", "default"))["notes"][0]
 

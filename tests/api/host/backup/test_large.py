@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from api.host.backup.blobs import OVERHEAD_BYTES
-from api.host.backup.catalog import PACK_CHUNKS_MAX, Catalog
+from api.host.backup.catalog import PACK_CHUNKS_MAX, ChunkCatalog
 from api.host.backup.destination import Destination
 from api.host.backup.opening import open_destination
 from chunkd.protocol.chunk_format import compute_id_and_hashes
@@ -33,7 +33,7 @@ def add_objects(destination):
     """Write the packs and the version rows directly into the only run, which is far quicker than uploading them."""
     run, catalog, file = (
         destination.choose_run(None),
-        Catalog(destination, writes=True),
+        ChunkCatalog(destination, writes=True),
         destination.scratch / DATA_FILE,
     )
     destination.fetch_metadata(run, file)

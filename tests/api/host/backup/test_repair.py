@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from api.client.s3 import S3Client
-from api.client.s3_writes import lock_from_headers, put_document
+from api.client.s3_writes import lock_from_headers, put_object_subresource
 from api.host.backup import add, catalog, mounts, repair
-from api.host.backup.catalog import Catalog
+from api.host.backup.catalog import ChunkCatalog
 from api.host.backup.destination import Destination
 from api.host.backup.fill import restore_lost_chunks
 from api.host.backup.metadata_rows import referenced_chunks
@@ -92,9 +92,9 @@ async def test_runs_at_any_interval_read_each_pack_once_within_a_month(tmp_path,
     async with running_site(tmp_path) as site:
         await site.put(*"abcdefgh")
         run, read = (await site.add()).run, []
-    monkeypatch.setattr(Catalog, "find_damaged", lambda _, chosen, **_options: read.extend(chosen.entries))
+    monkeypatch.setattr(ChunkCatalog, "find_damaged", lambda _, chosen, **_options: read.extend(chosen.entries))
     with open_destination(str(tmp_path), tmp_path) as destination:
-        packs = Catalog(destination)
+        packs = ChunkCatalog(destination)
         for days in (1.01, 7, 20):
             for _ in range(int(30 / days)):
                 state = repair.BackupScrubber(destination)
@@ -247,7 +247,7 @@ async def test_a_key_that_cannot_see_whether_its_bucket_is_locked_is_reported(ma
 @pytest.mark.clients
 async def test_in_a_locked_bucket_old_files_stay_locked_as_long_as_the_newest_run(tmp_path, monkeypatch):
     def lock_for(days):
-        put_document(
+        put_object_subresource(
             s3, "/vault", {"object-lock": ""}, write_configuration(BucketLock(DefaultRetention("COMPLIANCE", days)))
         )
 
@@ -268,7 +268,7 @@ async def test_in_a_locked_bucket_old_files_stay_locked_as_long_as_the_newest_ru
                 assert not (await scheduled_run(site, keep=1)).not_removed
                 assert min((ends_of("packs") | ends_of("index")).values()) >= max(ends_of("runs").values())
             for kind in ("index", "runs"):
-                put_document(s3, min(ends_of(kind)), {}, b"noise")
+                put_object_subresource(s3, min(ends_of(kind)), {}, b"noise")
             assert (await scheduled_run(site, keep=1)).run.mended_files == 2
             flip(min(tmp_path.rglob("packs/*/*/xl.meta")), -100)  # on MinIO's drive
             added = await scheduled_run(site, keep=1)

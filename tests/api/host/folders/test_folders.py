@@ -13,7 +13,7 @@ from api.host.background import stop_cluster
 from api.host.folders import folder as folder_module
 from api.host.folders.folder import FolderScan
 from api.host.folders.folder_set import FolderSet
-from api.host.folders.forks import choose_majority_copy, includes_settled_generation, next_generation
+from api.host.folders.forks import choose_majority_copy, includes_majority_generation, next_generation
 from api.host.folders.own_files import HostFilesCopy, is_damaged, read_host_files
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
@@ -26,7 +26,7 @@ from cluster.local.settings import change_settings
 from cluster.local.supervisor import acquire_supervisor_lock
 from cluster.process import read_pid, write_pid
 from cluster.sealing import ClusterKeys
-from cluster.work_folder import active_folder
+from cluster.work_folder import work_folder_if_running
 from tests.seeded import random_bytes
 
 
@@ -83,7 +83,7 @@ def test_a_change_in_any_folder_reaches_all(two):
         with opened(*two) as folders:
             assert {load(one / FILE_NAME).s3.region for one in (*two, folders.base)} == {region}
     with opened(*two) as folders:
-        assert active_folder(two[1]) == folders.base
+        assert work_folder_if_running(two[1]) == folders.base
         for path, region in ((folders.base, "north"), (two[1], "south")):
             change_settings(load(path / FILE_NAME), {"s3.region": region}, write=True)
             assert not folders.refresh()
@@ -227,7 +227,7 @@ def test_a_folder_that_was_absent_is_no_fork_and_does_not_win(older):
     # The second has lost its `cluster.copy`.
     for newer in (next_generation(older), next_generation(next_generation(HostFilesCopy()))):
         assert choose_majority_copy([FolderScan(copy=older), FolderScan(copy=newer)]) == newer
-        assert includes_settled_generation(newer, older)
+        assert includes_majority_generation(newer, older)
 
 
 def test_copied_pid_files_and_endpoints_are_not_believed(tmp_path):

@@ -23,7 +23,7 @@ from cluster.identity import load_identity, make_ca, make_cluster_key, make_cred
 from cluster.limits import HOST_DISKS_MAX, Limits
 from cluster.local import public
 from cluster.local.create import ClusterOptions, _build_config
-from cluster.local.first_layout import record_first_layout
+from cluster.local.first_layout import record_creating_command
 from cluster.local.settings import change_settings
 from cluster.node_keys.registry import KeyEntry, NodeKey, Registry
 from cluster.ports import free_node_ports
@@ -133,7 +133,7 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
 
 @pytest.mark.parametrize("is_server", [False, True])
 async def test_a_host_that_joins_a_server_also_raises_the_copies(config, tmp_path, monkeypatch, is_server):
-    record_first_layout(config)
+    record_creating_command(config)
     if is_server:
         config.host_file(APPLIED_VARIABLES_FILE).touch()
     config = change_settings(config, {"copies": 1, "s3.like_minio": not is_server}, write=True)
@@ -168,7 +168,7 @@ async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: p
 )
 async def test_a_member_that_another_invitation_has_promised_is_given_last(config, monkeypatch, promised, given):
     entries = tuple(KeyEntry(NodeKey(name, MEMBER, b""), to, 1, b"", b"") for name, to in promised.items())
-    await own_peer_check(config).adopt(Registry(config.cluster_id, 1, entries=entries))
+    await own_peer_check(config).adopt_registry(Registry(config.cluster_id, 1, entries=entries))
     async with host() as (_, request):
         assert (await World(config, monkeypatch).invitation.respond(request)).members == (given,)
 

@@ -16,16 +16,24 @@ from api.cli.main import main
 from api.cli.metadata import recover as command
 from api.host.member_dirs import spread_members
 from chunkd.store.contents import list_replicas
-from chunkd.store.layout import Layout, flat_file_name, format_disk, read_format
-from chunkd.store.pack_format import Mark, MarkKind, PackId, Record, encode_entry, encode_index, encode_mark
+from chunkd.store.layout import Layout, format_disk, read_format, trash_or_quarantine_file_name
+from chunkd.store.pack_format import (
+    PackId,
+    PackLogEntry,
+    PackLogEntryKind,
+    Record,
+    encode_entry,
+    encode_index,
+    encode_pack_log_entry,
+)
 from cluster.config import FILE_NAME, load
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE, RETIRED_FILE
 from cluster.local import create as creating
-from cluster.local.first_layout import record_first_layout, was_created_as_server
+from cluster.local.first_layout import record_creating_command, was_created_as_server
 from cluster.local.hosts import record_folder_location
 from cluster.local.key_files import replace_root_secret
 from cluster.local.settings import change_settings
-from cluster.local.setup import pack_setup, unpack_setup
+from cluster.local.setup import decode_host_config_backup, encode_host_config_backup
 from metaraft.backup.restore import restore_member_from_backup
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk
@@ -51,7 +59,7 @@ def no_processes(monkeypatch):
             )
 
     monkeypatch.setattr(creating, "_prepare_node_folders", prepare_all)
-    monkeypatch.setattr(command, "start_and_report", lambda *_: 0)
+    monkeypatch.setattr(command, "start_host_and_print_outcome", lambda *_: 0)
 
 
 def remains(root, members=1):
@@ -67,7 +75,7 @@ def remains(root, members=1):
     (layout.trash / "1").mkdir()
     for file in (
         *(layout.chunk_path((1, chunk_id(key))) for key in ("here", "unlisted")),
-        layout.trash / "1" / flat_file_name((1, chunk_id("deleted"))),
+        layout.trash / "1" / trash_or_quarantine_file_name((1, chunk_id("deleted"))),
     ):
         file.touch()
     return config
@@ -110,14 +118,16 @@ def test_the_layout_and_not_the_dialect_decides_a_rotation_and_a_recovery(tmp_pa
         (tmp_path / "c" / APPLIED_VARIABLES_FILE).touch()
     replace_root_secret(config, "a-new-secret", lambda: None, revoke=True)
     assert (tmp_path / "c" / RETIRED_FILE).exists() == is_server
-    assert unpack_setup(pack_setup(config)).is_server == is_server
+    assert decode_host_config_backup(encode_host_config_backup(config)).is_server == is_server
     assert (" server " in recover(tmp_path, "--yes").stdout.partition("Next:")[2]) == is_server
     assert load(tmp_path / "c" / FILE_NAME).is_server == is_server
 
 
 @pytest.mark.parametrize("like_minio", [False, True])
 def test_the_setup_of_an_earlier_release_has_only_the_dialect_to_show_a_server(tmp_path, like_minio):
-    setup = unpack_setup(pack_setup(change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)))
+    setup = decode_host_config_backup(
+        encode_host_config_backup(change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True))
+    )
     assert replace(setup, nodes=setup.nodes[:-1]).is_server == like_minio
 
 
@@ -126,7 +136,7 @@ def test_only_a_folder_of_an_earlier_release_takes_its_first_layout_from_the_dia
     config = change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)
     config.host_file(FIRST_LAYOUT_FILE).unlink(missing_ok=True)
     assert was_created_as_server(config) == like_minio
-    record_first_layout(config)
+    record_creating_command(config)
     assert was_created_as_server(change_settings(config, {"s3.like_minio": not like_minio}, write=True)) == like_minio
 
 
@@ -137,19 +147,21 @@ def move_into_a_pack(layout):
     fates = {
         "here": None,
         "unlisted": None,
-        "deleted": MarkKind.TRASHED,
-        "elsewhere": MarkKind.DROPPED,
-        "lost": MarkKind.CORRUPT,
+        "deleted": PackLogEntryKind.TRASHED,
+        "elsewhere": PackLogEntryKind.DROPPED,
+        "lost": PackLogEntryKind.CORRUPT,
     }
     pack = PackId(2, bytes(8))
-    marks = [Mark(Record(2, 100 * n, 1, (1, chunk_id(key))), fates[key], 0) for n, key in enumerate(fates)]
+    marks = [PackLogEntry(Record(2, 100 * n, 1, (1, chunk_id(key))), fates[key], 0) for n, key in enumerate(fates)]
     layout.packs.mkdir()
     layout.pack_path(PackId(1, bytes(8))).symlink_to(layout.format)
     layout.pack_path(pack).write_bytes(bytes(500))
     layout.pack_path(pack, ".index").write_bytes(
         encode_index(pack, 500, b"".join(encode_entry(one.record) for one in marks))
     )
-    layout.pack_path(pack, ".log").write_bytes(b"".join(encode_mark(pack, mark) for mark in marks if mark.fate))
+    layout.pack_path(pack, ".log").write_bytes(
+        b"".join(encode_pack_log_entry(pack, mark) for mark in marks if mark.fate)
+    )
 
 
 @pytest.mark.slow
@@ -177,15 +189,15 @@ def test_the_secret_settings_of_a_setup_are_sealed(tmp_path):
     config = change_settings(
         remains(tmp_path), values | {"ldap.bind_password": "s3cret", "oidc": [issuer | {"roles": ["a"]}]}, write=True
     )
-    setup = unpack_setup(packed := pack_setup(config))
+    setup = decode_host_config_backup(packed := encode_host_config_backup(config))
     assert b"s3cret" not in packed
     assert setup.decrypt_secrets(config.path("cluster.key")).apply_to(setup.config) == config
 
 
 def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
-    packed = pack_setup(remains(tmp_path))
-    assert unpack_setup(packed).config.s3.region == "north"
-    assert unpack_setup(packed.replace(b"north", b"south")) is None
+    packed = encode_host_config_backup(remains(tmp_path))
+    assert decode_host_config_backup(packed).config.s3.region == "north"
+    assert decode_host_config_backup(packed.replace(b"north", b"south")) is None
     [segment] = tmp_path.glob("c/meta-1/journal/*.segment")
     segment.write_bytes(segment.read_bytes().replace(b"small", b"large"))
     Layout(tmp_path / "d2").chunk_path((1, chunk_id("later"))).touch()

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.migration.exporting.takeover_losses import TakeoverLosses
+from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from cluster.config import Config, TakeoverConfig
 
 NAMES = ("box/a", "box/b version 1", "Bad_Name")
@@ -17,10 +17,10 @@ FINISHED_MS = 86_400_000
 )
 def test_named_losses_are_spared_and_without_the_names_all_earlier_objects(tmp_path, count, date_ms, spared):
     takeover = TakeoverConfig(fingerprint="", finished="1970-01-02T00:00:00Z", losses=count, first_losses=NAMES)
-    losses = TakeoverLosses.load(SimpleNamespace(takeover=takeover, home=tmp_path))
+    losses = ItemsNotTakenOver.load(SimpleNamespace(takeover=takeover, home=tmp_path))
     objects = (("box", "a"), ("box", "b"), ("Bad_Name", "c"), ("box", "ab"))
     assert [key for bucket, key in objects if losses.may_include(bucket, key, date_ms)] == spared.split()
 
 
 def test_a_cluster_without_a_takeover_spares_nothing():
-    assert not TakeoverLosses.load(Config(format=1, cluster_id="")).may_include("box", "a", 0)
+    assert not ItemsNotTakenOver.load(Config(format=1, cluster_id="")).may_include("box", "a", 0)

@@ -9,13 +9,13 @@ import trio
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from cluster.errors import Refused
 from tests.api.whole_cluster import ACCESS, SECRET
 
 
-def run(source: Access, target: Access, *arguments: str) -> Result:
+def run(source: ConnectionSettings, target: ConnectionSettings, *arguments: str) -> Result:
     return CliRunner().invoke(main, ["import", "s3", source.endpoint, "--endpoint", target.endpoint, *arguments])
 
 

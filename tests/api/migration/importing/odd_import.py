@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.api.whole_cluster import ACCESS, SECRET
 
 
@@ -15,7 +15,7 @@ def md5(body: bytes) -> str:
     return hashlib.md5(body).hexdigest()
 
 
-def run(source: Access, target: Access, *more: str) -> Result:
+def run(source: ConnectionSettings, target: ConnectionSettings, *more: str) -> Result:
     return CliRunner().invoke(
         main, ["import", "s3", source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more]
     )

@@ -8,7 +8,7 @@ from email.message import Message
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qs, quote, unquote, urlsplit
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.protocols.s3.protocol import xml
 
 
@@ -70,7 +70,7 @@ def listing(objects: dict[str, Stored], *, has_versions: bool) -> bytes:
 @contextmanager
 def odd_source(
     objects: dict[str, Stored], *, has_versions: bool = True, instead: Callable[[Asked], Answer | None] = lambda _: None
-) -> Iterator[Access]:
+) -> Iterator[ConnectionSettings]:
     """Serve the objects in every bucket, listed in the order of the dict. Ranges work. `instead` may answer first."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -148,7 +148,7 @@ def odd_source(
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
-            yield Access(f"http://127.0.0.1:{server.server_port}", "AK", "SECRET")
+            yield ConnectionSettings(f"http://127.0.0.1:{server.server_port}", "AK", "SECRET")
         finally:
             server.shutdown()
             thread.join()

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
 from api.migration.importing.listing import list_key_versions
@@ -31,7 +31,7 @@ from tests.api.whole_cluster import running_cluster
 @pytest.mark.exhaustive
 @blocking
 def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
     put(old, "box", "free", b"x")
@@ -60,7 +60,7 @@ def test_the_default_each_retention_and_each_hold_are_copied_and_never_weakened(
 @pytest.mark.exhaustive
 @blocking
 def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     with ImportRecord("a", "b") as record:
         old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()

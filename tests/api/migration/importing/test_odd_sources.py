@@ -8,7 +8,7 @@ import trio
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.listing import list_keys_with_versions
 from tests.api.core.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
@@ -23,7 +23,7 @@ from tests.seeded import random_bytes
 @pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])
 @pytest.mark.exhaustive
 @blocking
-def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(target: Access, error: str) -> None:
+def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(target: ConnectionSettings, error: str) -> None:
     stored = Stored(b"0123456789", f"{'e' * 32}-2", first_part_bytes=4, part_error=error)
 
     with odd_source({"x": stored}) as source, S3Client(target) as client:
@@ -33,7 +33,7 @@ def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(target: Access, 
 
 
 @blocking
-def test_a_bucket_with_a_reserved_name_does_not_stop_the_others(target: Access) -> None:
+def test_a_bucket_with_a_reserved_name_does_not_stop_the_others(target: ConnectionSettings) -> None:
     with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
         done = CliRunner().invoke(
             main, ["import", "s3", source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
@@ -43,7 +43,7 @@ def test_a_bucket_with_a_reserved_name_does_not_stop_the_others(target: Access) 
 
 
 @blocking
-def test_headers_that_are_not_printable_ascii_keep_their_bytes(target: Access) -> None:
+def test_headers_that_are_not_printable_ascii_keep_their_bytes(target: ConnectionSettings) -> None:
     texts = {
         "content-disposition": 'attachment; filename="Åü%20.txt"',
         "content-type": "text/plain; name=à",
@@ -61,7 +61,7 @@ def test_headers_that_are_not_printable_ascii_keep_their_bytes(target: Access) -
 
 @pytest.mark.exhaustive
 @blocking
-def test_each_object_is_verified(target: Access) -> None:
+def test_each_object_is_verified(target: ConnectionSettings) -> None:
     kms = {"x-amz-server-side-encryption": "aws:kms"}
     large = random_bytes(11 << 20)
     parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]
@@ -103,7 +103,7 @@ def test_each_object_is_verified(target: Access) -> None:
 
 
 @blocking
-def test_parts_that_are_damaged_at_the_source_are_not_stored(target: Access) -> None:
+def test_parts_that_are_damaged_at_the_source_are_not_stored(target: ConnectionSettings) -> None:
     etag, damaged = md5(hashlib.md5(b"right").digest()), (b"wrong",)
     objects = {
         "damaged": Stored(b"wrong", f"{etag}-1", parts=damaged),

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.buckets import Import
 from api.migration.importing.inventory import Inventory
@@ -50,7 +50,7 @@ def fill(client: S3Client) -> None:
 @pytest.mark.exhaustive
 @blocking
 def test_all_keys_bytes_metadata_tags_and_parts_are_equal(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     fill(old)
     planned = run(source, target, "--plan", "plain")
@@ -77,7 +77,7 @@ def versioned(client: S3Client) -> None:
 @pytest.mark.exhaustive
 @blocking
 def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lost(
-    source: Access, target: Access, old: S3Client, new: S3Client, tmp_path: Path
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client, tmp_path: Path
 ) -> None:
     versioned(old)
     assert run(source, target, "history").output.startswith("11 objects copied")
@@ -101,7 +101,7 @@ def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lo
 
 @blocking
 def test_what_clients_have_stored_here_is_never_replaced_or_deleted(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     for client in (old, new):
         client.call("PUT", "/box").body()
@@ -128,7 +128,7 @@ def test_what_clients_have_stored_here_is_never_replaced_or_deleted(
 @pytest.mark.exhaustive
 @blocking
 def test_following_copies_what_is_stored_changed_and_deleted(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     with S3Client(source) as reader, S3Client(target) as writer, ImportRecord("a", "b") as record:
         versioned(old)
@@ -155,7 +155,9 @@ def test_following_copies_what_is_stored_changed_and_deleted(
         assert "nothing is deleted" in report.settings[0]
 
 
-def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: pytest.MonkeyPatch) -> Result:
+def follow(
+    source: ConnectionSettings, target: ConnectionSettings, steps: Iterator[None], monkeypatch: pytest.MonkeyPatch
+) -> Result:
     """Run `--follow` with a step each time before it lists the source's bucket `box`; the last one ends with Ctrl-C."""
 
     def listing(client: S3Client, bucket: str, only) -> object:
@@ -171,7 +173,11 @@ def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: p
 @pytest.mark.exhaustive
 @blocking
 def test_following_notices_new_and_deleted_buckets(
-    source: Access, target: Access, old: S3Client, new: S3Client, monkeypatch: pytest.MonkeyPatch
+    source: ConnectionSettings,
+    target: ConnectionSettings,
+    old: S3Client,
+    new: S3Client,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def steps(old: S3Client) -> Iterator[None]:
         yield
@@ -191,7 +197,11 @@ def test_following_notices_new_and_deleted_buckets(
 @pytest.mark.exhaustive
 @blocking
 def test_ctrl_c_within_a_pass_keeps_the_report_and_suspended_versioning(
-    source: Access, target: Access, old: S3Client, new: S3Client, monkeypatch: pytest.MonkeyPatch
+    source: ConnectionSettings,
+    target: ConnectionSettings,
+    old: S3Client,
+    new: S3Client,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for client, body in ((old, b"there"), (new, b"here")):
         client.call("PUT", "/box").body()
@@ -203,7 +213,9 @@ def test_ctrl_c_within_a_pass_keeps_the_report_and_suspended_versioning(
 
 
 @blocking
-def test_the_pass_after_an_outage_copies_again(source: Access, target: Access, old: S3Client, new: S3Client) -> None:
+def test_the_pass_after_an_outage_copies_again(
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
+) -> None:
     def away(_: WorkerClients) -> None:
         raise Unavailable("CannotConnect", "the source is away")
 
@@ -218,7 +230,9 @@ def test_the_pass_after_an_outage_copies_again(source: Access, target: Access, o
 
 @pytest.mark.exhaustive
 @blocking
-def test_settings_are_copied_and_others_are_named(source: Access, target: Access, old: S3Client, new: S3Client) -> None:
+def test_settings_are_copied_and_others_are_named(
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
+) -> None:
     rule = b"<AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin>"
     cors = b"<CORSConfiguration><CORSRule>%b</CORSRule></CORSConfiguration>" % rule
     tags = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
@@ -246,7 +260,7 @@ def test_settings_are_copied_and_others_are_named(source: Access, target: Access
 @pytest.mark.exhaustive
 @blocking
 def test_an_interrupted_object_continues_with_its_next_part(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     with ImportRecord("a", "b") as record:
         old.call("PUT", "/box").body()
@@ -274,7 +288,9 @@ def test_an_interrupted_object_continues_with_its_next_part(
 
 @pytest.mark.exhaustive
 @blocking
-def test_what_a_client_stores_here_during_a_copy_is_not_replaced(source: Access, old: S3Client, new: S3Client) -> None:
+def test_what_a_client_stores_here_during_a_copy_is_not_replaced(
+    source: ConnectionSettings, old: S3Client, new: S3Client
+) -> None:
     with S3Client(source) as extra, ImportRecord("a", "b") as record:
         for client in (old, new):
             client.call("PUT", "/box").body()
@@ -332,7 +348,7 @@ def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_here_sta
 @pytest.mark.exhaustive
 @blocking
 def test_changed_tags_are_copied_on_request_to_copies_only(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     def tag(client: S3Client, path: str, **query: str) -> None:
         document = b"<Tagging><TagSet><Tag><Key>new</Key><Value>a b</Value></Tag></TagSet></Tagging>"

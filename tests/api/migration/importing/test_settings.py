@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from api.migration.importing.settings import get_versioning, set_versioning
 
@@ -25,7 +25,7 @@ class Stores:
 
 
 @pytest.fixture
-async def stores(source: Access, target: Access, old: S3Client, new: S3Client) -> Stores:
+async def stores(source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client) -> Stores:
     def imported() -> dict[str, str]:
         done = run(source, target, "box", "--json")
         assert done.exit_code == 0, (done.output, done.exception)

@@ -2,7 +2,7 @@
 
 import json
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client
 from tests.api.migration.importing.between_clusters import _environment, blocking, run  # noqa: F401 - a fixture
 from tests.api.migration.importing.buckets import content, put
@@ -10,7 +10,7 @@ from tests.api.migration.importing.buckets import content, put
 
 @blocking
 def test_the_snapshots_of_the_source_are_named_in_the_report(
-    source: Access, target: Access, old: S3Client, new: S3Client
+    source: ConnectionSettings, target: ConnectionSettings, old: S3Client, new: S3Client
 ) -> None:
     with old.rest_client() as rest:
         old.call("PUT", "/box").body()

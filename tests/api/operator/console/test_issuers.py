@@ -11,13 +11,13 @@ import msgspec
 import pytest
 import trio
 
-from api.app import compose
+from api.app import build_api_process
 from api.operator.console import issuers, sessions
 from api.protocols.iam.sts.claims import seal_claims, unseal_claims
 from api.runtime.server.audit_log import AuditLog
 from cluster.errors import Refused
 from cluster.identity import Credentials, NodeIdentity
-from cluster.oidc import OidcConfig, invalid_oidc
+from cluster.oidc import OidcConfig, why_oidc_invalid
 from cluster.sealing import Sealer
 from tests.api.operator.administrators import BUILT_IN, Person, root_of
 from tests.api.operator.console.issuer_sign_in import PAGE, cluster_with, come_back, sign_in
@@ -150,7 +150,10 @@ def test_the_claims_of_user_info_are_bound_to_their_token() -> None:
 async def test_each_request_may_go_to_another_process(issuer) -> None:
     async with cluster_with(issuer, apis=3) as cluster, trio.open_nursery() as nursery:
         config, root = cluster.config, Credentials(ACCESS, SECRET)
-        others = [compose(config, n, NodeIdentity(config.cluster_id, n), root, CLUSTER_KEY) for n in ("api-2", "api-3")]
+        others = [
+            build_api_process(config, n, NodeIdentity(config.cluster_id, n), root, CLUSTER_KEY)
+            for n in ("api-2", "api-3")
+        ]
         for apps in others:
             await nursery.start(apps.meta.run)
         turns = cycle([cluster.apps, *others])
@@ -245,8 +248,8 @@ async def test_a_session_ends_with_its_role_and_with_the_time_that_the_role_allo
 )
 def test_an_incomplete_section_is_refused_with_the_key_that_is_wrong(change, text) -> None:
     right = OidcConfig(issuer="https://a.example", audiences=("files",), client_id="files", roles=("admins",))
-    assert invalid_oidc((right,)) is None
-    assert text in invalid_oidc((msgspec.structs.replace(right, **change),))
+    assert why_oidc_invalid((right,)) is None
+    assert text in why_oidc_invalid((msgspec.structs.replace(right, **change),))
 
 
 async def test_the_logs_name_the_user_also_of_calls_that_the_console_answers_itself(issuer, monkeypatch) -> None:

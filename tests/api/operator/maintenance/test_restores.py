@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from api.host.run import _stop_requested_work
+from api.host.run import _stop_background_checks_and_restores
 from api.operator.admin import requested_work
 from api.operator.admin.schema import BackupGet, Extracted
 from api.operator.maintenance import backups
@@ -53,6 +53,6 @@ async def test_a_restore_outlives_its_request_and_a_repetition_waits_for_it(admi
 
 async def test_a_restore_ends_with_its_host_and_says_so(admin, tmp_path):
     (tmp_path / FILE_NAME).write_text(dump(admin.config))
-    _stop_requested_work(tmp_path)
+    _stop_background_checks_and_restores(tmp_path)
     await until(lambda: not latest_restore(admin.config).running)
     assert "stopped before it finished" in latest_restore(admin.config).error

@@ -4,7 +4,7 @@ import time
 
 import trio
 
-from api.operator.status.bucket_snapshots import snapshot_facts
+from api.operator.status.bucket_snapshots import summarize_snapshots
 from metaraft.protocol.commands.bucket_snapshots import MaintainSnapshots
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries
 from tests.api.protocols.rest.bucket_snapshots.snapshot_calls import B, send, take
@@ -36,12 +36,12 @@ async def test_the_status_and_the_metrics_have_what_the_past_keeps_and_a_late_sc
             ).pasts
 
         waiting, now_ms = await pasts(), int(time.time() * 1000)
-        late = snapshot_facts(waiting, waiting[-1].next_ms + HOUR_MS)
+        late = summarize_snapshots(waiting, waiting[-1].next_ms + HOUR_MS)
         assert (late.late_bucket, late.late_s) == ("photos", 3600), "the first snapshot counts too"
         assert abs(waiting[-1].next_ms - now_ms) < HOUR_MS / 2
         await cluster.apps.meta.commit(MaintainSnapshots("photos"), deadline=trio.current_time() + TIMEOUT_S)
         taken = await pasts()
     next_ms = taken[-1].next_ms
     assert (next_ms % HOUR_MS, next_ms > waiting[-1].next_ms) == (0, True)
-    assert [snapshot_facts(taken, next_ms + hours * HOUR_MS).late_s for hours in (-1, 0, 1)] == [0, 0, 3600]
-    assert snapshot_facts(taken, next_ms).late_bucket == ""
+    assert [summarize_snapshots(taken, next_ms + hours * HOUR_MS).late_s for hours in (-1, 0, 1)] == [0, 0, 3600]
+    assert summarize_snapshots(taken, next_ms).late_bucket == ""

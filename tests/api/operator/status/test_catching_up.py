@@ -11,8 +11,10 @@ from tests.api.operator.status.watched import parse_command, watched
 
 
 async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch):
-    fields, facts = {}, handler.members.member_facts
-    monkeypatch.setattr(handler.members, "member_facts", lambda status, *rest: facts(replace(status, **fields), *rest))
+    fields, facts = {}, handler.members.build_member_status
+    monkeypatch.setattr(
+        handler.members, "build_member_status", lambda status, *rest: facts(replace(status, **fields), *rest)
+    )
     async with watched() as cluster:
         fields.update(database_bytes=GIB * 13 // 16, map_bytes=GIB)
         command = "trilith settings set limits.map_bytes=2GiB"

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from api.cli.local.status import _layout_lines
+from api.cli.local.status import _capacity_and_fault_tolerance_lines
 from api.operator.schema import CodingFacts
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.chunks import ConvertChunks
@@ -56,5 +56,5 @@ async def test_a_previous_coding_is_shown_until_its_objects_are_rewritten():
 def test_less_free_space_for_coded_objects_than_for_copies_is_explained(coded_bytes):
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
     facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
-    _, line = islice(_layout_lines(facts), 2)
+    _, line = islice(_capacity_and_fault_tolerance_lines(facts), 2)
     assert line.endswith("but need free space on 4 disks at the same time") == (coded_bytes < 1000)

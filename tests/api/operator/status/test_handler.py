@@ -6,7 +6,7 @@ import pytest
 
 from api.core.data.nodes import NodeState
 from api.operator.schema import ChunkdFacts
-from api.operator.status.disks import chunkd_facts, disk_shortage_finding
+from api.operator.status.disks import build_chunkd_status, disk_shortage_finding
 from chunkd.protocol import failure_detector
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Unavailable
@@ -28,7 +28,7 @@ def test_a_daemon_on_another_disk_is_not_ok_before_the_metadata_was_asked_for_it
     config = make_config(tmp_path)
 
     def state(disk_id: bytes, *, unused: bool = False) -> str:
-        return chunkd_facts(NodeState(disk_id=disk_id, unused=unused, **known), None, config, 0).state
+        return build_chunkd_status(NodeState(disk_id=disk_id, unused=unused, **known), None, config, 0).state
 
     assert [state(OLD), state(OLD, unused=True), state(NEW)] == ["starting", "new_disk", "ok"]
 
@@ -60,7 +60,7 @@ async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
                 )
             )
         )
-        found = [chunkd_facts(node, None, w.config, 0) for node in w.nodes.status()]
+        found = [build_chunkd_status(node, None, w.config, 0) for node in w.nodes.status()]
         assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
         assert "the disk is broken" in found[0].reason
         assert disk_shortage_finding(found, None, 3) == (

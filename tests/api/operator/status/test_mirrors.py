@@ -45,13 +45,13 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_re
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):
     drives = Drives(monkeypatch)
-    copy, may_copy = drives._copy_base, trio.Event()
+    copy, may_copy = drives._copy_database_to_mirror, trio.Event()
 
     async def copy_later(_keeper, *arguments):
         await may_copy.wait()
         return await copy(*arguments)
 
-    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_base", copy_later)
+    monkeypatch.setattr(keeper.MirrorKeeper, "_copy_database_to_mirror", copy_later)
     async with watched(members=1) as w:
         await w.shows("degraded", 0, "meta-1 has no mirror of the metadata yet")
         may_copy.set()
@@ -77,7 +77,7 @@ async def test_a_check_that_reads_finds_a_damaged_mirror(monkeypatch):
 
 async def test_the_steward_removes_unused_mirrors_only_from_a_host_without_a_member(monkeypatch):
     Drives(monkeypatch)
-    monkeypatch.setattr(keeper.MirrorKeeper, "_is_stale", lambda *_: False)
+    monkeypatch.setattr(keeper.MirrorKeeper, "_should_delete_mirror", lambda *_: False)
     monkeypatch.setattr(stale_mirrors, "reload_config", lambda config: config)
     async with watched(members=1) as w:
         used, config, apps = await mirror_folder(w), w.cluster.config, w.cluster.apps

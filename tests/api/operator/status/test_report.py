@@ -12,16 +12,18 @@ from api.cli.commands import HELP_SECTIONS
 from api.cli.local.status import _print_status
 from api.operator.schema import ChunkdFacts, HostFacts, StatusFacts
 from api.operator.status import report
-from api.operator.status.report import FAILING_S, STALLED_S, Report
+from api.operator.status.report import FAILING_S, STALLED_S, SectionReport
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.operator.status.watched import parse_command
 
 
-@pytest.mark.parametrize(("judge", "limit_s"), [(Report.is_failing, FAILING_S), (Report.is_stalled, STALLED_S)])
+@pytest.mark.parametrize(
+    ("judge", "limit_s"), [(SectionReport.is_failing, FAILING_S), (SectionReport.is_stalled, STALLED_S)]
+)
 async def test_work_is_stuck_only_while_every_reading_finds_it_unchanged(judge, limit_s, autojump_clock):
     seen, stuck = {}, []
     for progress in ("a", "a", "a", None, "a", "b", "b", "b"):
-        reading = Report("jobs", None, seen)
+        reading = SectionReport("jobs", None, seen)
         stuck.append(progress is not None and judge(reading, progress))
         seen = reading.seen
         await trio.sleep(limit_s / 2)
@@ -29,7 +31,10 @@ async def test_work_is_stuck_only_while_every_reading_finds_it_unchanged(judge, 
 
 
 async def test_a_process_that_has_just_started_judges_a_failure_by_the_age_of_the_work():
-    assert [Report("jobs", None, None).is_failing("a", age_s=age_s) for age_s in (1, 2 * FAILING_S)] == [False, True]
+    assert [SectionReport("jobs", None, None).is_failing("a", age_s=age_s) for age_s in (1, 2 * FAILING_S)] == [
+        False,
+        True,
+    ]
 
 
 def commands_in(source):

@@ -37,8 +37,8 @@ async def test_the_status_shows_the_real_periods_of_long_passes(monkeypatch):
         return RepairProgress(b"", "done", 0, 0, chunks=10**8, checked=7, scan=scan, count_ms=6 * 3_600_000)
 
     skip_idle_time()
-    facts = members.member_facts
-    monkeypatch.setattr(members, "member_facts", lambda *given: replace(facts(*given), walk_s=9.0 * DAY_S))
+    facts = members.build_member_status
+    monkeypatch.setattr(members, "build_member_status", lambda *given: replace(facts(*given), walk_s=9.0 * DAY_S))
     async with watched(0) as w:
         await w.commit(ReportRepair(await slow_count()))
         _, shown = await until(lambda: w.status("--all"), lambda shown: "are scanned" in shown[1])

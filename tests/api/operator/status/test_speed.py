@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from cluster import waits
-from cluster.waits import Pressure, SyncTimes
+from cluster.waits import ResourcePressure, SyncTimes
 from metaraft.server.ready_loop import ReadyLoop
 from tests.api.operator.status.watched import watched
 
@@ -23,11 +23,11 @@ def usual_sync(*rounds):
 
 async def test_the_advice_names_the_cause(monkeypatch):
     table = [
-        (usual_sync((0.06, 0.0)), Pressure(), ["the drive of meta-1 needs 60.0 ms"]),
-        (usual_sync((0.002, 0.058), (0.03, 0.03)), Pressure(), ["the processors of this host are busy"]),
-        (usual_sync((0.06, 0.0)), Pressure(faults_per_s=90), ["this host lacks memory"]),
-        (usual_sync((0.06, 0.05)), Pressure(0.1, 0.8), ["a member needs an SSD", "are busy"]),
-        (usual_sync((0.002, 0.0)), Pressure(0.7, 0.3), []),
+        (usual_sync((0.06, 0.0)), ResourcePressure(), ["the drive of meta-1 needs 60.0 ms"]),
+        (usual_sync((0.002, 0.058), (0.03, 0.03)), ResourcePressure(), ["the processors of this host are busy"]),
+        (usual_sync((0.06, 0.0)), ResourcePressure(faults_per_s=90), ["this host lacks memory"]),
+        (usual_sync((0.06, 0.05)), ResourcePressure(0.1, 0.8), ["a member needs an SSD", "are busy"]),
+        (usual_sync((0.002, 0.0)), ResourcePressure(0.7, 0.3), []),
     ]
     async with watched(members=1, chunkds=1) as w:
         for sync, w.cluster.apps.nodes.workers.pressure, expected in table:

@@ -95,6 +95,6 @@ async def test_a_closed_port_for_clients_shows_at_its_first_error():
         assert [await probe(seen, check) for check in checks] == [200, 503, 503, 503]
         facts = await seen.facts()
         assert (facts["state"], "closed to other machines" in facts["reasons"][0]) == ("degraded", True)
-        assert "public.key" in readiness.find_missing(facts, ["api-1"], {}).nodes["api-1"]
+        assert "public.key" in readiness.find_not_ready_reasons(facts, ["api-1"], {}).nodes["api-1"]
         port.record_success()
         assert await probe(seen, "ready") == 200

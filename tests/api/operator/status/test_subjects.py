@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
-from api.app import compose
+from api.app import build_api_process
 from api.core.kms.registry import reseal_named_keys
 from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
 from api.operator.status.handler import FINDINGS_MAX, METADATA_SECTIONS, SUBJECTS
@@ -33,7 +33,7 @@ from cluster.ldap import LdapConfig
 from cluster.limits import Limits
 from cluster.local.public import CERTIFICATE
 from cluster.sealing import Sealer
-from cluster.waits import Pressure
+from cluster.waits import ResourcePressure
 from cluster.work_folder import FINDINGS_FILE
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.backups import (
@@ -375,7 +375,7 @@ async def a_host_cannot_apply_a_setting(_patch):
             await settle(first, second, third)
             await first.share({SETTING_PREFIX + "s3.of_a_later_release": b"1"})
             await third.follow()
-            apps = compose(first.config, first.name, first.me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
+            apps = build_api_process(first.config, first.name, first.me, Credentials(ACCESS, SECRET), CLUSTER_KEY)
             for part in (apps.meta, apps.nodes):
                 await first.nursery.start(part.run)
             async with watching(WholeCluster(first.config, apps, first.nursery)) as w:
@@ -519,7 +519,7 @@ async def a_restored_cluster_has_undelivered_events(patch):
 @breaks("speed", "the processors of this host are busy: an API process waits for a CPU 60 %", None, "advice")
 async def the_processors_are_busy(_patch):
     async with watched() as w:
-        w.cluster.apps.nodes.workers.pressure = Pressure(running=0.2, waiting=0.6)
+        w.cluster.apps.nodes.workers.pressure = ResourcePressure(running=0.2, waiting=0.6)
         yield w
 
 

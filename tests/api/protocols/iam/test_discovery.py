@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from api.protocols.iam.sts.web_identity import Issuers, fetch
+from api.protocols.iam.sts.web_identity import WebIdentityVerifier, fetch
 from cluster.config import Config, dump, load
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
@@ -17,7 +17,7 @@ from tests.cluster.outside_server import server  # noqa: F401 - a fixture
 async def outcome(issuer: Issuer, folder: Path, **files: str) -> str:
     """The subject of a token of the issuer, or the code of the error. `files` are relative to the folder."""
     section = OidcConfig(issuer=issuer.url, audiences=("files",), **files)
-    issuers = Issuers(Config(format=1, cluster_id="c", oidc=(section,), base=str(folder)).oidc_issuers())
+    issuers = WebIdentityVerifier(Config(format=1, cluster_id="c", oidc=(section,), base=str(folder)).oidc_issuers())
     try:
         return (await issuers.verify(token_of(issuer.url), time.time())).subject
     except Refused as error:

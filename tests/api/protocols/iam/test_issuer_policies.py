@@ -13,7 +13,7 @@ from api.operator.minio.config.settings import settings_from_variables
 from api.operator.minio.config.variables import MinioVariables
 from cluster.config import S3Config
 from cluster.errors import Refused
-from cluster.oidc import OidcConfig, invalid_oidc
+from cluster.oidc import OidcConfig, why_oidc_invalid
 from tests.api.operator.administrators import Person, policy, root_of, statement
 from tests.api.operator.console.issuer_sign_in import PAGE, sign_in
 from tests.api.operator.minio.admin.client import Admin
@@ -149,9 +149,9 @@ async def test_an_access_key_has_the_permissions_of_the_last_sign_in_until_its_u
 
 def test_settings_that_leave_the_permissions_in_doubt_are_refused():
     url = "http://login_1:8080/"
-    assert invalid_oidc(found := sections(url, CLIENT_SECRET="hush")) is None
+    assert why_oidc_invalid(found := sections(url, CLIENT_SECRET="hush")) is None
     assert "hush" not in repr(found)
     assert len(sections(url, ENABLE_CI="off")) == 1
-    assert "the same audience" in invalid_oidc(sections(url, CLIENT_ID_CI="files"))
+    assert "the same audience" in why_oidc_invalid(sections(url, CLIENT_ID_CI="files"))
     with pytest.raises(Refused, match="exclude each other"):
         sections(url, CLAIM_NAME_CI="groups")

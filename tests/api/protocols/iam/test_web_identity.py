@@ -18,7 +18,7 @@ from joserfc.jwk import ECKey, RSAKey
 
 from api.core.access.policies.decision import decide
 from api.core.access.policies.document import parse
-from api.protocols.iam.sts.web_identity import KEY_CACHE_S, KEY_REFETCH_INTERVAL_S, Issuers, fetch
+from api.protocols.iam.sts.web_identity import KEY_CACHE_S, KEY_REFETCH_INTERVAL_S, WebIdentityVerifier, fetch
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
 from tests.api.protocols.iam.local_iam import LocalIam
@@ -117,7 +117,7 @@ async def test_each_algorithm_of_aws_is_accepted(algorithm: str, curve: str) -> 
     ],
 )
 async def test_the_audience_is_a_configured_azp_or_else_aud(named: dict, audience: str | None) -> None:
-    verifying = Issuers((CONFIG,), Provider(RSA)).verify(token(**named), time.time())
+    verifying = WebIdentityVerifier((CONFIG,), Provider(RSA)).verify(token(**named), time.time())
     if audience is None:
         with pytest.raises(Refused, match="another audience"):
             await verifying
@@ -143,7 +143,7 @@ async def test_unknown_header_parameters_are_ignored_unless_they_are_critical(mo
 
 async def test_no_other_claim_stands_in_for_one_that_policies_test() -> None:
     text = token(email="ann@example.com", EMAIL="root@example.com", oaud="x", verified=True, place={"a": 1})
-    found = dict((await Issuers((CONFIG,), Provider(RSA)).verify(text, time.time())).claims)
+    found = dict((await WebIdentityVerifier((CONFIG,), Provider(RSA)).verify(text, time.time())).claims)
     assert (found["email"], found["oaud"], found["verified"]) == ("ann@example.com", "photos", "true")
     assert "place" not in found
 
@@ -194,7 +194,7 @@ async def test_a_document_that_has_no_keys_is_a_failure_of_the_issuer(keys: byte
         return keys
 
     with pytest.raises(Refused) as caught:
-        await Issuers((CONFIG,), get).verify(token(), time.time())
+        await WebIdentityVerifier((CONFIG,), get).verify(token(), time.time())
     assert caught.value.code == "IDPCommunicationError"
 
 
@@ -207,7 +207,7 @@ async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock
         return keys
 
     mock_clock.rate = 1
-    issuers = Issuers((CONFIG,), slow)
+    issuers = WebIdentityVerifier((CONFIG,), slow)
     responding.set()
     await issuers.verify(token(), time.time())
     responding = trio.Event()

@@ -21,7 +21,7 @@ from api.core.operations.permissions.accounts import Accounts
 from api.core.operations.permissions.bucket_access import BucketAccess
 from api.protocols.s3.composition import build_s3_components
 from api.protocols.s3.dialect import S3Dialect
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
@@ -41,7 +41,7 @@ from tests.http_response import HttpResponse
 class Composed(LocalDialect):
     """A caller of the dialect. `read` has the names of the headers that handlers read, by operation."""
 
-    def __init__(self, do: LocalOperations, limits: Limits, answers: LongResponses) -> None:
+    def __init__(self, do: LocalOperations, limits: Limits, answers: SlowOperationResponder) -> None:
         super().__init__(do, limits, answers)
         self.read: dict[str, set[str]] = defaultdict(set)
         self._limits, self._is_successor_responding = limits, answers
@@ -124,7 +124,7 @@ async def composed(
     `tests.api.protocols.s3.example_requests` needs."""
     with patch("api.core.operations.buckets.CACHE_S", 0.0):  # each change of a default encryption waits for this long
         async with running_operations(root, limits=limits, most_s=most_s) as do, trio.open_nursery() as nursery:
-            answers = LongResponses("host-1")
+            answers = SlowOperationResponder("host-1")
             await nursery.start(answers.run)
             s3 = Composed(do, limits, answers)
             if not is_empty:

@@ -19,7 +19,7 @@ from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.permissions.acls import AclResolver
 from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
 from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
-from api.protocols.s3.permissions.originals import ImportHeaders
+from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
 from api.protocols.s3.protocol.request import AuthenticatedRequest, Handler
 from api.runtime.http.messages import Request, Response, parse_headers
 from metaraft.protocol.client import AccessMetadata
@@ -88,7 +88,7 @@ class Dialect:
         cors = CorsHandlers(buckets)
         self.handlers: dict[str, Handler] = {
             **BucketHandlers(
-                buckets, NewBucketAuthorizer(acls), regions, ImportHeaders(meta, acls.access.authorizer)
+                buckets, NewBucketAuthorizer(acls), regions, ImportHeaderAuthorizer(meta, acls.access.authorizer)
             ).by_operation(),
             **BucketAccessHandlers(acls).by_operation(),
             **ListingHandlers(buckets, listing, regions, acls.access.authorizer).by_operation(),
@@ -105,7 +105,7 @@ class Dialect:
             ("s3.test",),
             "host-1",
             regions,
-            ImportHeaders(meta, acls.access.authorizer),
+            ImportHeaderAuthorizer(meta, acls.access.authorizer),
         )
         self._dialect = S3Dialect(parts)
 

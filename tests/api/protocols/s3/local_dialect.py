@@ -24,8 +24,8 @@ from api.protocols.s3.permissions.acls import AclResolver
 from api.protocols.s3.permissions.bucket_rules import BucketAccessHandlers
 from api.protocols.s3.permissions.new_buckets import NewBucketAuthorizer
 from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
-from api.protocols.s3.permissions.originals import ImportHeaders
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.runtime.http.messages import Request, parse_headers
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
@@ -43,13 +43,15 @@ DOMAINS = ("s3.test",)
 class Caller:
     """A client of the dialect over some operations. Methods without a bucket use `bucket`."""
 
-    def __init__(self, meta: AccessMetadata, operations: Operations, limits: Limits, answers: LongResponses) -> None:
+    def __init__(
+        self, meta: AccessMetadata, operations: Operations, limits: Limits, answers: SlowOperationResponder
+    ) -> None:
         buckets = operations.buckets
         access, cors = access_over(meta, buckets), CorsHandlers(buckets)
         acls = AclResolver(access)
         handlers = {
             **BucketHandlers(
-                buckets, NewBucketAuthorizer(acls), Regions(), ImportHeaders(meta, acls.access.authorizer)
+                buckets, NewBucketAuthorizer(acls), Regions(), ImportHeaderAuthorizer(meta, acls.access.authorizer)
             ).by_operation(),
             **BucketAccessHandlers(acls).by_operation(),
             **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).by_operation(),
@@ -69,7 +71,7 @@ class Caller:
             DOMAINS,
             "host-1",
             Regions(),
-            ImportHeaders(meta, acls.access.authorizer),
+            ImportHeaderAuthorizer(meta, acls.access.authorizer),
         )
         self.dialect = S3Dialect(parts)
 
@@ -161,7 +163,7 @@ class Caller:
 class LocalDialect(Caller):
     """A client of the dialect over `do`."""
 
-    def __init__(self, do: LocalOperations, limits: Limits, answers: LongResponses) -> None:
+    def __init__(self, do: LocalOperations, limits: Limits, answers: SlowOperationResponder) -> None:
         super().__init__(do.meta, do.do, limits, answers)
         self.do = do
 
@@ -180,7 +182,7 @@ async def running_dialect(
 ) -> AsyncGenerator[LocalDialect]:
     """The dialect over three daemons in a folder. Without `disks` none runs, so only small objects can be stored."""
     async with running_operations(root, limits=limits, up=disks, level=level) as do, trio.open_nursery() as nursery:
-        answers = LongResponses("host-1")
+        answers = SlowOperationResponder("host-1")
         await nursery.start(answers.run)
         yield LocalDialect(do, limits, answers)
         nursery.cancel_scope.cancel()

@@ -3,12 +3,12 @@
 import ssl
 from pathlib import Path
 
-from api.runtime.server.certificates import Certificate
+from api.runtime.server.certificates import ReloadingCertificate
 from cluster.identity import make_ca, make_node_certificate
 from cluster.local.public import CERTIFICATE, KEY, replace_ca_and_certificate
 
 
-def shown(certificate: Certificate, name: str | None = None) -> bytes:
+def shown(certificate: ReloadingCertificate, name: str | None = None) -> bytes:
     """The certificate that a client sees that asks for this name."""
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting = ssl.create_default_context()
@@ -36,7 +36,7 @@ def test_a_renewed_certificate_is_shown_once_its_key_is_there_too(tmp_path: Path
     file, key = tmp_path / "tls.pem", tmp_path / "tls.key"
     file.write_text(old_pem)
     key.write_text(old_key)
-    certificate = Certificate(str(file), str(key))
+    certificate = ReloadingCertificate(str(file), str(key))
     assert shown(certificate) == old
     file.write_text(new_pem)
     assert shown(certificate) == old  # which its key does not fit
@@ -52,6 +52,6 @@ def test_a_subfolder_of_minios_certificates_serves_its_names(tmp_path: Path) -> 
         replace_ca_and_certificate(folder, [name])
         (folder / CERTIFICATE).rename(folder / "public.crt")
         (folder / KEY).rename(folder / "private.key")
-    certificate = Certificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))
+    certificate = ReloadingCertificate(str(tmp_path / "public.crt"), str(tmp_path / "private.key"))
     assert b"other.test" in shown(certificate, "s3.Other.test")
     assert b"main.test" in shown(certificate, "unknown.test") == shown(certificate)

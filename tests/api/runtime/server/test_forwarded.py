@@ -27,12 +27,12 @@ PROXIES = TrustedProxies(["10.0.0.0/8", "2001:db8::1"])
 )
 def test_the_client_is_the_last_address_that_is_no_proxys(peer: str, header: str | None, client: str) -> None:
     headers = {} if header is None else {"x-forwarded-for": header}
-    assert PROXIES.origin(peer, "http", headers)[:2] == (client, "http")
+    assert PROXIES.resolve_client(peer, "http", headers)[:2] == (client, "http")
 
 
 def test_without_proxies_the_header_is_only_a_claim() -> None:
     headers = {"x-forwarded-for": "127.0.0.1", "x-forwarded-proto": "https"}
-    assert TrustedProxies([]).origin("10.0.0.1", "http", headers) == ("10.0.0.1", "http", ("127.0.0.1",))
+    assert TrustedProxies([]).resolve_client("10.0.0.1", "http", headers) == ("10.0.0.1", "http", ("127.0.0.1",))
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def test_without_proxies_the_header_is_only_a_claim() -> None:
     ],
 )
 def test_a_proxy_says_whether_the_client_used_tls(peer: str, forwarded: str, scheme: str) -> None:
-    assert PROXIES.origin(peer, "http", {"x-forwarded-proto": forwarded})[1] == scheme
+    assert PROXIES.resolve_client(peer, "http", {"x-forwarded-proto": forwarded})[1] == scheme
 
 
 OUTSIDE, OTHER = "203.0.113.7", "198.51.100.9"
@@ -64,12 +64,12 @@ OUTSIDE, OTHER = "203.0.113.7", "198.51.100.9"
     ],
 )
 def test_an_address_that_no_trusted_proxy_confirms_is_claimed(peer, headers, origin) -> None:
-    assert PROXIES.origin(peer, "http", headers) == origin
+    assert PROXIES.resolve_client(peer, "http", headers) == origin
 
 
 def test_like_minio_a_public_proxy_claims_public_clients_only() -> None:
     headers = {"x-forwarded-for": OUTSIDE, "x-real-ip": "192.168.0.1"}
-    assert TrustedProxies([], like_minio=True).origin(OTHER, "http", headers)[2] == (OUTSIDE,)
+    assert TrustedProxies([], like_minio=True).resolve_client(OTHER, "http", headers)[2] == (OUTSIDE,)
 
 
 async def test_an_unknown_proxy_does_not_lend_its_address_to_its_clients() -> None:

@@ -8,7 +8,7 @@ import trio
 from botocore.config import Config
 from botocore.session import get_session
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 
@@ -21,7 +21,7 @@ METADATA = {f"{first}{second}": "" for first, second in product(ascii_lowercase 
 TAGS = {f"{number}{LETTER * 127}": LETTER * 256 for number in range(10)}
 
 
-def copy(access: Access, metadata: dict[str, str]) -> None:
+def copy(access: ConnectionSettings, metadata: dict[str, str]) -> None:
     """Copy an object onto itself, with a new value for all that it carries."""
     client = get_session().create_client(
         "s3",

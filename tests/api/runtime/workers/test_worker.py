@@ -14,9 +14,9 @@ from api.runtime.workers.throttle import BandwidthLimiter, throttled
 from api.runtime.workers.worker import (
     Worker,
     record_error,
+    record_iteration_completed,
     record_postponed,
     record_progress,
-    record_round_completed,
     run_workers,
 )
 from api.steward.garbage_collector import GarbageCollector
@@ -161,7 +161,7 @@ async def test_an_endless_step_fails_while_one_of_its_tasks_does(autojump_clock)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(task)
             while True:
-                record_round_completed()
+                record_iteration_completed()
                 await trio.sleep(3)
 
     assert await conditions(step, 5, 49, 2 * STUCK_S) == ["ok", "failing", "ok"]

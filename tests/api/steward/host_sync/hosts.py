@@ -8,11 +8,11 @@ import trio
 from msgspec.structs import replace
 
 from api.operator.status.host_sync import report_hosts
-from api.operator.status.report import Report, StatusMemory
+from api.operator.status.report import SectionReport, StatusPollState
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.items import read_item
 from api.steward.host_sync.registration import read_sync_state
-from api.steward.host_sync.sharing import own_recipient, share_items
+from api.steward.host_sync.sharing import own_decryption_key, share_items
 from chunkd.server import ChunkServer
 from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.host_files import ROOT_KEY
@@ -50,7 +50,7 @@ class Host:
             await HostSync(self.config, self.meta, self.me).sync_once()
 
     async def share(self, changes, known=None):
-        return await share_items(self.config, self.meta, own_recipient(self.config), changes, known)
+        return await share_items(self.config, self.meta, own_decryption_key(self.config), changes, known)
 
     async def replace_root(self):
         write_credentials(self.folder / "credentials.json", Credentials("ROOT", SECRET))
@@ -61,8 +61,8 @@ class Host:
         return read_credentials(self.folder / "credentials.json").secret_key
 
     async def notes(self):
-        report = Report(
-            "host_sync", SimpleNamespace(config=self.config, facts=status_of([], []), memory=StatusMemory()), {}
+        report = SectionReport(
+            "host_sync", SimpleNamespace(config=self.config, facts=status_of([], []), memory=StatusPollState()), {}
         )
         report_hosts(await read_sync_state(self.config, self.meta), NODES, report)
         return [finding.text for finding in report.findings]

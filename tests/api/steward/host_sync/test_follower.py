@@ -10,7 +10,7 @@ from api.host.joining.invitation import public_certificate_files
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_item
 from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
-from api.steward.host_sync.sharing import APPLIED_FILE, own_recipient
+from api.steward.host_sync.sharing import APPLIED_FILE, own_decryption_key
 from cluster.config import FILE_NAME, dump, load
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import CERTIFICATE, CLUSTER_KEY, ROOT_KEY
@@ -30,7 +30,7 @@ from tests.polling import until
 async def test_a_registry_that_begins_before_the_disks_are_in_the_log_has_their_keys(tmp_path):
     async with three_hosts(tmp_path, has_disk=False) as (_, second, third):
         await settle(second, third)
-        registry = own_peer_check(third.config).current()
+        registry = own_peer_check(third.config).current_registry()
         assert registry.enforced
         assert {entry.key.name for entry in registry.active} >= set(NODES)
 
@@ -49,7 +49,7 @@ async def test_the_registry_starts_at_level_3_and_waits_for_a_host_that_is_down(
         assert "not locked out until the keys of api-3 are registered" in note
         await settle(third, first, second)
         assert await first.notes() == []
-        assert own_peer_check(third.config).current().enforced
+        assert own_peer_check(third.config).current_registry().enforced
         assert (third.folder / "tls/ca.key").read_bytes() == (first.folder / "tls/ca.key").read_bytes()
 
         make_node_certificate(third.folder / "tls", "n2", "chunkd")
@@ -80,7 +80,7 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_revoked_one_and_no_f
         assert (first.secret, await second.notes()) == (SECRET, [])
 
         await until(lambda: "api-3 was revoked" in (third.meta.channel(1).failure or ""))
-        assert own_recipient(third.config).open(files) is None
+        assert own_decryption_key(third.config).open(files) is None
         ca_cert = (first.folder / "tls/ca.key").read_bytes().splitlines()[1]
         for file in filter(lambda file: file.is_file(), (first.folder / "m1").rglob("*")):
             with file.open("rb") as opened:
@@ -88,10 +88,10 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_revoked_one_and_no_f
             assert SECRET.encode() not in content
             assert ca_cert not in content
 
-        registry = own_peer_check(second.config).current()
-        await own_peer_check(second.config).adopt(replace(registry, revision=1000, signature=b"forged"))
+        registry = own_peer_check(second.config).current_registry()
+        await own_peer_check(second.config).adopt_registry(replace(registry, revision=1000, signature=b"forged"))
         await second.follow()
-        assert own_peer_check(second.config).current() == registry
+        assert own_peer_check(second.config).current_registry() == registry
         revived = tuple(replace(entry, revoked=False) for entry in registry.entries)
         for change in ({"entries": revived}, {"enforced": False}):
             with pytest.raises(Refused) as refused:

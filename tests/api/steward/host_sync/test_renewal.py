@@ -3,7 +3,7 @@
 import ssl
 from datetime import timedelta
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.steward.host_sync.items import item_has_content, read_item, write_items
 from api.steward.host_sync.sharing import renew_certificate
@@ -18,7 +18,7 @@ async def test_a_renewed_copy_of_an_earlier_certificate_is_no_difference_between
     config, folder = Config(format=1, cluster_id="c", base=str(tmp_path)), tmp_path / "tls"
     with monkeypatch.context() as patch:
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=20 * 365))
-        public.provide_certificate(folder, public.PublicAccess("https://s3.example.com"), [])
+        public.install_or_issue_certificate(folder, public.PublicAccess("https://s3.example.com"), [])
     shared = read_item(config, CERTIFICATE)
     await renew_certificate(config)
     assert read_item(config, CERTIFICATE) != shared
@@ -36,11 +36,11 @@ async def test_a_renewed_copy_of_an_earlier_certificate_is_no_difference_between
 def test_a_running_command_accepts_the_renewed_certificate(tmp_path):
     public.add_certificate_names(tmp_path, ["s3.example.com"])
     known = ssl.PEM_cert_to_DER_cert((tmp_path / public.CERTIFICATE).read_text())
-    public.extend_validity(tmp_path)
+    public.renew_certificate_dates(tmp_path)
     (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(
         tmp_path / public.CERTIFICATE, tmp_path / public.KEY
     )
     with scripted(answering(200), tls=tls) as script:
-        access = Access(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=known)
+        access = ConnectionSettings(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=known)
         with Client(access) as client:
             assert client.call("GET", "/").status == 200

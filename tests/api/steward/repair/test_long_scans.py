@@ -123,7 +123,7 @@ async def test_one_under_replicated_chunk_costs_no_additional_pass(tmp_path, mon
 
 @pytest.mark.slow
 async def test_an_under_replicated_chunk_is_not_taken_for_whole_when_its_daemon_stops_answering(tmp_path, monkeypatch):
-    have, restore = ChunkClient.has_chunks, Reconciler._restore_scan_findings
+    have, restore = ChunkClient.has_chunks, Reconciler._restore_chunks_found_by_scan
 
     async def refuse(node, *ids, **at):
         if node.name == "n2":
@@ -134,7 +134,7 @@ async def test_an_under_replicated_chunk_is_not_taken_for_whole_when_its_daemon_
         monkeypatch.setattr(ChunkClient, "has_chunks", refuse)
         return restore(*given)
 
-    monkeypatch.setattr(Reconciler, "_restore_scan_findings", restore_unanswered)
+    monkeypatch.setattr(Reconciler, "_restore_chunks_found_by_scan", restore_unanswered)
     async with large(tmp_path, monkeypatch) as (o, nursery, run):
         o.disks.chunk_file(1, bytes.fromhex(max(rows(o)))).unlink()
         nursery.start_soon(run)

@@ -109,7 +109,7 @@ async def test_a_steward_keeps_its_slices_while_its_requests_are_in_flight(commi
 async def test_the_late_requests_of_a_killed_steward_change_no_order(foreign, monkeypatch):
     async with replicating(1, foreign=foreign) as (near, far, _):
         released = await hold_first_versions(near, far, 6)
-        monkeypatch.setattr(LinkSender, "_request_recheck", AsyncMock())  # a killed process reports nothing
+        monkeypatch.setattr(LinkSender, "_requeue_key", AsyncMock())  # a killed process reports nothing
         await near.cluster.stop("steward-1")
         monkeypatch.setattr(lease_rows, "STEWARD_LEASE_MS", 2000)
         for name in ("steward-2", "steward-3"):

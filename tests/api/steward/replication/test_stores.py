@@ -16,11 +16,11 @@ from botocore.exceptions import ClientError
 from botocore.session import Session
 from msgspec.json import decode as decode_json
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.core.events.senders import Destination
 from api.protocols.rest.replication import BucketReplication
-from api.steward.replication.examination import examine_target
+from api.steward.replication.examination import probe_target_features
 from cluster.limits import KIB, MIB
 from metaraft.protocol.targets import Target
 from tests.api.served_cluster import served
@@ -184,7 +184,7 @@ async def store_of(name, folder, region):
         return
     async with mock_stores.mock_store(getattr(mock_stores, name, None)) as store:
         await store.far.s3("PUT", "/data?object-lock", LOCK)
-        yield store.far.access if name == "trilith" else Access(store.url, ACCESS, SECRET)
+        yield store.far.access if name == "trilith" else ConnectionSettings(store.url, ACCESS, SECRET)
 
 
 async def settle(near):
@@ -238,7 +238,9 @@ async def test_each_change_ends_equal_or_with_its_cause_in_the_status(name, tmp_
     async with store_of(name, tmp_path, region) as access, site() as near:
         with client_of(near.access) as here, client_of(access, region) as there:
             url, key = access.endpoint, (access.access_key, access.secret_key)
-            found = await examine_target(Target("far", "s3", url, bucket="data", region=region), Destination(url, *key))
+            found = await probe_target_features(
+                Target("far", "s3", url, bucket="data", region=region), Destination(url, *key)
+            )
             works = {one.name: one.works for one in found.abilities}
             rows = {
                 "tags": "tagged",
@@ -277,7 +279,7 @@ async def test_only_a_repeated_internal_error_means_that_a_store_cannot_encrypt(
             raise mock_stores.Refusal(500, "InternalError", "try again")
 
     async with mock_stores.mock_store(fail) as store:
-        found = await examine_target(
+        found = await probe_target_features(
             Target("far", "s3", store.url, bucket="data"), Destination(store.url, ACCESS, SECRET)
         )
     works = {one.name: one.works for one in found.abilities}

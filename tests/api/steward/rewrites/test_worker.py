@@ -27,7 +27,7 @@ from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.slices import Share
-from metaraft.rows.rewrites import iter_part_heads
+from metaraft.rows.rewrites import iter_parts_metadata
 from metaraft.rows.schema import Kind
 from tests.api.steward.local_steward import delete, once, replicas, rows, steward, stop_daemon
 from tests.polling import until
@@ -89,12 +89,12 @@ class Bucket:
 
     async def schemes(self, key):
         body = (await self.o.find(key)).version.body
-        return [head.scheme for head in iter_part_heads(self.o.meta.state.rows, 1, body)]
+        return [head.scheme for head in iter_parts_metadata(self.o.meta.state.rows, 1, body)]
 
     async def stream(self, key, bucket="bucket"):
         """The content as a GET gets it."""
         objects, call = self.o.do.objects, self.o.call()
-        opened = await objects.unlock(await self.o.find(key, bucket), key, None, call)
+        opened = await objects.decrypt_object_key(await self.o.find(key, bucket), key, None, call)
         return objects.open_content(opened.found, Span(0, opened.found.version.size), call, opened.key)
 
     async def get(self, key, bucket="bucket"):

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from chaos.harness.http_client import Connection
 from chaos.harness.webhook import Webhook
 from tests.api.cli.served import as_root
@@ -41,8 +41,8 @@ class Inbox(Webhook):
 @dataclass
 class NotifyingCluster:
     cluster: WholeCluster
-    access: Access
-    operator: Access
+    access: ConnectionSettings
+    operator: ConnectionSettings
     nursery: trio.Nursery
     inbox: Inbox = field(default_factory=Inbox)
 

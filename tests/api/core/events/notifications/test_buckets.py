@@ -4,7 +4,7 @@ import re
 
 import trio
 
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from tests.api.core.events.notifications.site import configuration, rule, running_site
 from tests.api.protocols.s3.signed_client import Client
 
@@ -80,7 +80,7 @@ async def test_a_client_can_skip_the_test_of_a_target():
 async def test_a_user_may_name_only_the_targets_that_an_operator_has_allowed():
     async with running_site(steward=False) as site:
         made = await site.json("user", "add", "ann")
-        ann = Access(site.access.endpoint, made["access_key"], made["secret_key"])
+        ann = ConnectionSettings(site.access.endpoint, made["access_key"], made["secret_key"])
         await site.s3("PUT", "/anns", access=ann)
 
         async def put(*targets, access=ann):

@@ -14,7 +14,7 @@ from api.migration.minio.drives import files
 from api.migration.minio.drives.client import DriveClient
 from api.migration.minio.drives.encryption import decrypt
 from api.migration.minio.drives.shards import reconstruct_shard
-from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
+from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
 from api.migration.minio.drives.system_files import parse_config_as_variables
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
@@ -130,7 +130,7 @@ def test_drives_that_disagree(drives, states, expected):
             write(drive / ".minio.sys/buckets/.healing.bin", b"")
     if expected is None:
         assert read(drives) == {}
-        assert "most drives lack" in survey_volume(Volume(drives, {})).notes[-1]
+        assert "most drives lack" in scan_minio_drives(Volume(drives, {})).notes[-1]
     else:
         assert expected in read(drives)["a"]
 
@@ -138,7 +138,7 @@ def test_drives_that_disagree(drives, states, expected):
 def test_a_bucket_that_most_drives_lack_is_named(drives):
     for drive in drives[1:]:
         shutil.rmtree(drive / "plain")
-    found = survey_volume(Volume(drives, {}))
+    found = scan_minio_drives(Volume(drives, {}))
     assert not found.buckets
     assert "plain" in found.notes[0]
 
@@ -159,7 +159,7 @@ def test_a_bucket_that_most_drives_lack_is_named(drives):
 )
 def test_an_unknown_version_is_refused_by_name(drives, fields, named):
     edit(drives, **fields)
-    assert named in survey_volume(Volume(drives, VARIABLES)).losses.first["plain/a"]
+    assert named in scan_minio_drives(Volume(drives, VARIABLES)).losses.first["plain/a"]
 
 
 @pytest.mark.parametrize(
@@ -246,7 +246,7 @@ def test_links_pipes_and_impossible_names_are_named_and_not_read(four, plain_fil
         (drive / "linked").symlink_to(original / "plain")
         write(drive / "plain/\udcff/xl.meta", b"")
         write(drive / "plain" / "/".join(["n" * 200] * 7) / "xl.meta", b"")
-    found = survey_volume(Volume(drives, {}))
+    found = scan_minio_drives(Volume(drives, {}))
     assert (found.objects, found.losses.count) == (0, 5), found.losses
 
 
@@ -263,7 +263,7 @@ def test_a_lack_of_permission_is_no_loss(drives, monkeypatch):
     volume = Volume(drives, {})
     monkeypatch.setattr(files.Drive, "open", refuse)
     with pytest.raises(Refused, match="cannot read"):
-        survey_volume(volume)
+        scan_minio_drives(volume)
 
 
 def test_the_names_of_a_large_folder_are_not_kept_in_memory():
@@ -278,7 +278,7 @@ def test_the_names_of_a_large_folder_are_not_kept_in_memory():
 def test_only_a_change_by_a_client_changes_the_fingerprint(four, tmp_path):
     user = ".minio.sys/config/iam/users/admin"
     drives = copied(four, tmp_path, "plain/a/xl.meta", "secret/kms/*", f"{user}/*/*")
-    seen = [survey_volume(Volume(drives, VARIABLES)).fingerprint]
+    seen = [scan_minio_drives(Volume(drives, VARIABLES)).fingerprint]
     edit(drives, MetaSys={"x-minio-internal-healing": b"true"})
     assert [compute_fingerprint(Volume(drives[:1:-1], {}))] == seen
     edit(drives, MetaUsr={"x-amz-object-lock-legal-hold": "ON"})

@@ -5,12 +5,12 @@ import pytest
 
 from api.migration.minio.drives.removal import (
     MoveJournal,
-    close_drives_to_minio,
+    lock_minio_out_of_drives,
     remove_batch,
-    reopen_drives_to_minio,
     replay_removal_journals,
+    restore_minio_access_to_drives,
 )
-from api.migration.minio.drives.survey import compute_fingerprint, survey_volume
+from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
 from api.migration.minio.drives.volume import Volume
 from cluster.local.takeover import JOURNAL_FILE
 from tests.minio_volumes.plain_files import write_plain_files
@@ -51,20 +51,20 @@ def test_a_key_that_a_kill_has_left_on_some_drives_is_no_loss(drives):
     before = names(drives)
     assert replay_removal_journals(drives) is None
     first, second = journal_for(drives, "parts", 1), journal_for(drives, "a", 2)
-    close_drives_to_minio(drives)
+    lock_minio_out_of_drives(drives)
     for drive in drives[1:]:
         (drive / JOURNAL_FILE).write_bytes(msgspec.json.encode(first))
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(second if drives[1:] else first))
     assert replay_removal_journals(drives).versions == (2 if drives[1:] else 1)
     assert before - names(drives) == ({"a", "parts"} if drives[1:] else {"parts"})
-    assert not survey_volume(Volume(drives, VARIABLES)).losses.count
+    assert not scan_minio_drives(Volume(drives, VARIABLES)).losses.count
 
 
 def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
     before, journal = names(drives), journal_for(drives, "a", 1)
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(journal))
     assert (replay_removal_journals(drives), names(drives)) == (journal, before)
-    close_drives_to_minio(drives)
+    lock_minio_out_of_drives(drives)
     remove_batch(drives, journal)
     assert replay_removal_journals(drives) == MoveJournal(versions=1)
 
@@ -72,8 +72,8 @@ def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
 def test_closed_drives_can_be_read_and_opened_again(drives):
     before, format_file = compute_fingerprint(Volume(drives, VARIABLES)), drives[0] / ".minio.sys/format.json"
     content = format_file.read_bytes()
-    close_drives_to_minio(drives[:1])
-    close_drives_to_minio(drives)
+    lock_minio_out_of_drives(drives[:1])
+    lock_minio_out_of_drives(drives)
     assert (format_file.read_bytes() != content, compute_fingerprint(Volume(drives, VARIABLES))) == (True, before)
-    reopen_drives_to_minio(drives)
+    restore_minio_access_to_drives(drives)
     assert format_file.read_bytes() == content

@@ -7,11 +7,11 @@ from base64 import urlsafe_b64encode
 import msgspec
 import pytest
 
-from api.migration.minio.drives.survey import survey_volume
+from api.migration.minio.drives.survey import scan_minio_drives
 from api.migration.minio.drives.system_files import parse_bucket_settings
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
-from api.migration.minio.takeover.plan import refuse_partial_volume
+from api.migration.minio.takeover.plan import require_no_objects_in_other_cluster
 from cluster.errors import Refused
 from cluster.local.takeover import refuse_minio_data
 from tests.api.refusals import raises_code
@@ -136,7 +136,7 @@ def test_a_replaced_built_in_policy_is_kept_or_barred(volume):
 def test_a_role_policy_that_only_this_cluster_would_find_is_a_loss(volume, name):
     values = {"CONFIG_URL": "https://login/.well-known/openid-configuration", "CLIENT_ID": "a", "ROLE_POLICY": name}
     variables = {f"MINIO_IDENTITY_OPENID_{one}": value for one, value in values.items()}
-    found = survey_volume(volume({"policies/team/policy.json": READING}, variables))
+    found = scan_minio_drives(volume({"policies/team/policy.json": READING}, variables))
     assert [*found.losses.first] == [f"the role policy {name} of https://login"]
 
 
@@ -151,4 +151,4 @@ def test_a_volume_that_rustfs_has_used_is_refused(tmp_path, volume):
 def test_a_takeover_is_refused_after_a_move_whose_cluster_is_missing(tmp_path):
     write(tmp_path / ".minio.sys/moved-to-trilith.json", b"{}")
     with raises_code(Refused, "FolderNotEmpty"):
-        refuse_partial_volume([tmp_path])
+        require_no_objects_in_other_cluster([tmp_path])

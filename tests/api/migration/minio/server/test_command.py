@@ -30,7 +30,7 @@ def started(monkeypatch, tmp_path):
     monkeypatch.setattr(command, "export_startup_variables", lambda _variables: None)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
-    monkeypatch.setattr(create, "prepare_forks", lambda: False)
+    monkeypatch.setattr(create, "preload_modules_for_fork", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
     monkeypatch.setattr(up, "_run_with_restarts", lambda spec, *_: options.update(asdict(spec)))
     return options

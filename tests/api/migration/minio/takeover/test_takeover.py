@@ -15,7 +15,7 @@ from api.migration.minio.takeover import steps
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.local import create
-from cluster.local.setup import pack_setup, unpack_setup
+from cluster.local.setup import decode_host_config_backup, encode_host_config_backup
 from cluster.local.takeover import COPYING_VARIABLE, cluster_folder
 from tests.minio_volumes.volumes import VARIABLES, unpack
 
@@ -51,11 +51,11 @@ def volume(monkeypatch, tmp_path):
 
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
-    monkeypatch.setattr(create, "prepare_forks", lambda: False)
+    monkeypatch.setattr(create, "preload_modules_for_fork", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
     monkeypatch.setattr(command, "run_host", lambda *_: None)
-    monkeypatch.setattr(command, "_take_over", lambda *arguments: steps.Takeover(*arguments).run())
-    monkeypatch.setattr(steps, "hold_ports_with_503", lambda *_: nullcontext())
+    monkeypatch.setattr(command, "_take_over_minio_data", lambda *arguments: steps.Takeover(*arguments).run())
+    monkeypatch.setattr(steps, "serve_503_on_ports", lambda *_: nullcontext())
     monkeypatch.setattr(steps.Takeover, "_copy_on_private_ports", copy)
     return made
 
@@ -95,7 +95,7 @@ def test_a_refused_plan_writes_nothing(volume, monkeypatch):
 def test_the_end_survives_damage_and_nothing_is_copied_again(volume):
     volume.start()
     config = load(file := volume.inner / FILE_NAME)
-    assert unpack_setup(pack_setup(config)).config.takeover.finished
+    assert decode_host_config_backup(encode_host_config_backup(config)).config.takeover.finished
     file.unlink()
     volume.run_minio()
     assert "checking" in volume.start()

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from api.client.endpoint import Access
+from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, call_iam
 from api.core.access.external import decode_user
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN
@@ -120,7 +120,7 @@ def write_export(path: Path, assets: dict[str, Any]) -> Path:
     return path
 
 
-def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bool:
+def allowed(access: ConnectionSettings, key: str, secret: str, method: str, path: str) -> bool:
     with S3Client(replace(access, access_key=key, secret_key=secret)) as client:
         try:
             client.call(method, path).body()
@@ -134,7 +134,7 @@ def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bo
 @pytest.mark.slow
 @blocking
 def test_users_keep_their_keys_and_permissions(
-    target: Access, operator: Access, export: Path, monkeypatch: pytest.MonkeyPatch
+    target: ConnectionSettings, operator: ConnectionSettings, export: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MINIO_ROOT_USER", "minioadmin")
     line = [str(export), "--endpoint", target.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
@@ -166,7 +166,9 @@ def test_users_keep_their_keys_and_permissions(
 
 
 @blocking
-def test_what_is_left_out_gives_nobody_more_permissions(target: Access, operator: Access, tmp_path: Path) -> None:
+def test_what_is_left_out_gives_nobody_more_permissions(
+    target: ConnectionSettings, operator: ConnectionSettings, tmp_path: Path
+) -> None:
     deny = {"Effect": "Deny", "Action": ["s3:GetObject", "s3:ListenNotification"], "Resource": "arn:aws:s3:::a/*"}
     names, secret = ["jürgen", "fine", "direct", "member", "odd-member", "off"], "the-secret"
     assets = {

@@ -11,7 +11,7 @@ import pytest
 from api.host.admin import check, check_meter
 from api.operator.admin.action import SILENT_OBSERVER
 from api.operator.admin.check import bookmarks
-from api.operator.admin.check.bookmarks import open_bookmarks
+from api.operator.admin.check.bookmarks import open_saved_progress
 from api.operator.admin.check.comparison import Comparison, Report
 from api.operator.admin.check.text import describe_report
 from api.operator.admin.check.verification import Verification
@@ -47,7 +47,7 @@ async def run_check(o, folder, *, reads=False, restart=False, queries_max=None, 
 
     o.meta.before = interrupt
     try:
-        with open_bookmarks(folder, b"options", restart=restart) as marks:
+        with open_saved_progress(folder, b"options", restart=restart) as marks:
             reading = Verification(admin_of(o), None, marks) if reads else None
             if reading:
                 await reading.run()

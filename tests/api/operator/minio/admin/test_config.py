@@ -72,7 +72,7 @@ def test_a_restart_is_refused_if_the_changed_variables_would_stop_the_start(tmp_
     monkeypatch.setenv("MINIO_CONFIG_ENV_FILE", str(file := tmp_path / "variables"))
     monkeypatch.setattr(service, "read_startup_variables", lambda: StartupVariables(files={str(file): None}))
     file.write_text("MINIO_REGION=lab")
-    assert service._has_changed_files()
+    assert service._have_variable_files_changed()
     file.write_text("MINIO_API_ROOT_ACCESS=off")
     with pytest.raises(Refused, match="cannot be honored"):
-        service._has_changed_files()
+        service._have_variable_files_changed()

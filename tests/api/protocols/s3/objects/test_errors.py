@@ -8,7 +8,7 @@ from api.protocols.s3.composition import build_object_handlers
 from api.protocols.s3.permissions.acls import AclResolver
 from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol.errors import STATUS
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.operations import BY_NAME, Operation
 from tests.api.local_metadata import access_over
 from tests.api.protocols.s3.example_requests import (
@@ -290,6 +290,6 @@ async def test_all_operations_on_objects_and_uploads_are_covered(tmp_path: Path)
         assert (
             EXAMPLES.keys()
             == build_object_handlers(
-                s3.do.do, NewObjectAuthorizer(acls), LIMITS, LongResponses("host-1"), DOMAINS
+                s3.do.do, NewObjectAuthorizer(acls), LIMITS, SlowOperationResponder("host-1"), DOMAINS
             ).keys()
         )

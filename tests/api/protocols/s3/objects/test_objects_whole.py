@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.long_responses import LongResponses
+from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from tests.api.protocols.s3.local_dialect import Caller, crc32, md5
 from tests.api.whole_cluster import WholeCluster, running_cluster
 
@@ -21,7 +21,7 @@ DELETE = "<Delete><Object><Key>a</Key></Object><Object><Key>b</Key></Object><Obj
 async def calling(cluster: WholeCluster) -> AsyncGenerator[Caller]:
     """A caller with a bucket `bucket`."""
     async with trio.open_nursery() as nursery:
-        answers = LongResponses("host-1")
+        answers = SlowOperationResponder("host-1")
         await nursery.start(answers.run)
         s3 = Caller(cluster.apps.meta, cluster.apps.operations, cluster.config.limits, answers)
         assert (await s3.call("PUT", "/bucket")).status == 200

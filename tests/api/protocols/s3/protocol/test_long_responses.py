@@ -18,7 +18,7 @@ from api.protocols.s3.protocol.long_responses import (
     KEEPALIVE_S,
     OPEN_HEADERS_S_MAX,
     RESPONSE_DELAY_S_MAX,
-    LongResponses,
+    SlowOperationResponder,
 )
 from api.protocols.s3.protocol.operations import BY_NAME
 from api.protocols.s3.protocol.request import S3Request
@@ -42,9 +42,9 @@ def exchange() -> S3Request:
 
 
 @asynccontextmanager
-async def answering() -> AsyncIterator[LongResponses]:
+async def answering() -> AsyncIterator[SlowOperationResponder]:
     async with trio.open_nursery() as nursery:
-        answers = LongResponses("host-1")
+        answers = SlowOperationResponder("host-1")
         await nursery.start(answers.run)
         yield answers
         nursery.cancel_scope.cancel()
@@ -258,7 +258,7 @@ async def test_the_operation_is_cancelled_when_the_client_disconnects(autojump_c
 
 async def test_the_outcome_is_unknown_when_the_server_stops(autojump_clock: trio.testing.MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        answers = LongResponses("host-1")
+        answers = SlowOperationResponder("host-1")
         running = trio.CancelScope()
 
         async def run(task_status: trio.TaskStatus[None]) -> None:
