@@ -45,7 +45,7 @@ class Server(Running):
     def __enter__(self):
         with ExitStack() as stack:
             stack.push(self)
-            self.wait_for("Trilith (is ready|serves)")
+            self.wait_for("Trilith is (ready|serving)")
             assert self.process.poll() is None, self.said
             stack.pop_all()
         return self
