@@ -80,7 +80,7 @@ class CorruptFileCase(NamedTuple):
 class DriveFuzzer:
     """Corrupts MinIO's files in `folders`, and restores them after each case.
 
-    It also implements the `Servers` protocol, because the code under test runs in this process.
+    It also implements the `ServerMonitor` protocol, because the code under test runs in this process.
     """
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str], seed: int) -> None:
