@@ -267,7 +267,8 @@ def write_file(file: Path, content: Buffer, mode: int = 0o666) -> None:
             opened.write(content)
             sync_file(opened)
     except OSError as error:
-        error.filename = error.filename or str(file)  # a write error has no file name, which identifies the full drive
+        # Add the file name, which write errors lack, so that the message identifies the full drive.
+        error.filename = error.filename or str(file)
         raise
     new.replace(file)
     sync_directory(file.parent)

@@ -14,10 +14,12 @@ from math import inf
 import trio
 
 HELD_PER_FREE = 8
-"""The largest ratio of one caller's share to the free amount. A single caller can get eight ninths of a resource."""
+"""The largest allowed ratio of the amount of a resource that one caller holds to the amount that is still free. A
+single caller can get eight ninths of a resource."""
 
 QUEUE_WAIT_S_MAX = 40.0
-"""The longest time that a task waits in a queue that is making progress. Clients time out after 60 s."""
+"""The longest time that a task waits for a `FairSemaphore` slot while the queue is making progress. Clients time out
+after 60 s."""
 
 BACKGROUND_CALLER = ""
 """The caller id of background work that belongs to no request. This caller may use an entire resource."""
@@ -26,7 +28,7 @@ current_caller = ContextVar("caller", default=BACKGROUND_CALLER)
 """The caller on whose behalf the current task runs. Tasks that a request starts inherit the value."""
 
 _RECHECK_S = 1.0
-"""How often a waiting task checks for slots that became free without a call to `release`."""
+"""How often a task waiting on a `FairSemaphore` checks for slots that became free without a call to `release`."""
 
 
 def is_within_fair_share(caller: str, held: int, free: int) -> bool:

@@ -74,7 +74,7 @@ HOST_FILES = (
     HostFile(FIRST_LAYOUT_FILE, in_setup=True),
     HostFile(LAYOUT_FILE, is_needed=True),
     HostFile("settings.applied.toml"),
-    # A recovery moves this file aside last, because it marks the folder as a cluster.
+    # A recovery moves `cluster.toml` aside after all other files, because this file marks the folder as a cluster.
     HostFile("cluster.toml", is_needed=True, is_set_aside=True),
 )
 

@@ -163,7 +163,8 @@ async def run_idle_tracker(config: Config) -> None:
     try:
         while True:
             await trio.sleep_until(due := trio.current_time() + TICK_S - time.time() % TICK_S)
-            boot_minute = (time.time() - time.monotonic()) // 60  # changes if the clock is set or after a suspend
+            # The computed boot time changes if the wall clock is set, or after the machine was suspended.
+            boot_minute = (time.time() - time.monotonic()) // 60
             if (stamps := [boot_minute, *map(_modified_ns, paths)]) != seen:
                 seen = stamps
                 record_drive_use()

@@ -14,8 +14,9 @@ from typing import NoReturn
 
 VERSION_REPLACED_MESSAGE = "another version was installed, so this process restarts"
 
-_OWN_PACKAGE = "cluster"  # represents all five Trilith packages, which are installed together
-_INSTALL_S = 120  # how long a restart waits for an installation to finish
+# This package stands for all five Trilith packages in the version check, because they are installed together.
+_OWN_PACKAGE = "cluster"
+_INSTALL_S = 120  # how long a restarting process waits for the installation of the new version to finish
 
 
 class VersionReplaced(Exception):
@@ -78,7 +79,8 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
     """
     if restart is None:
         sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _ImportGuard)]
-    # Reuse the guard inherited through fork, because scanning all modules would copy shared memory pages.
+    # Reuse the import guard inherited through fork, because a new guard would scan all modules, which would copy memory
+    # pages shared with the parent.
     elif inherited := _installed_guards():
         inherited[0].restart = restart
     else:

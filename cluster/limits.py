@@ -82,7 +82,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     completion_bytes_max: int = 2 * MIB  # request that completes an upload: 10,000 parts with ETags, indented
     transaction_bytes_max: int = 2 * MIB  # JSON body of a transaction, including its object contents
     connections_max: int | None = None  # open client connections per API process
-    connections_per_address_max: int = 2048  # so one client cannot use all connections
+    # Open connections per client IP address, so that one client cannot use all connections.
+    connections_per_address_max: int = 2048
     # Concurrent requests per API process, not counting stalled clients. Additional requests get 503 SlowDown.
     requests_in_flight_max: int = 512
     watchers_max: int = 1024  # requests waiting on a change feed, per API process; not counted as in flight
@@ -103,13 +104,13 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     inline_bytes_max: int = 16 * KIB  # highest allowed value of inline_bytes
     inline_bytes: int = 4 * KIB  # objects up to this size are stored in the metadata
     transfer_memory_bytes_max: int | None = None  # all chunk buffers of one API process together
-    upload_chunks_in_flight_max: int = 2  # per upload: one is received while another is stored
+    upload_chunks_in_flight_max: int = 2  # chunks in flight per upload: one chunk is received while another is stored
     chunk_connections_max: int = 32  # concurrent transfers and pooled connections, per API process and daemon
 
     # Limits of RPC between nodes
     frame_bytes_max: int = 8 * MIB  # largest RPC call or response; large chunks are not sent in frames
     rpc_requests_in_flight_max: int = 4096  # concurrent calls per connection
-    rpc_send_queue_bytes_max: int = 32 * MIB  # unsent bytes per connection
+    rpc_send_queue_bytes_max: int = 32 * MIB  # bytes queued for sending on one RPC connection
     rpc_connections_max: int = 1024  # open connections per listener
 
     # Limits of the metadata members
@@ -124,27 +125,31 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     journal_tail_bytes: int | None = None  # log kept for lagging members; None: derived from the database size
     journal_cache_bytes: int | None = None  # newest log entries cached in memory; older ones are read from disk
     direct_read_bytes_max: int = 1024 * GIB  # largest database that an API process reads directly, without RPC
-    feed_bytes_max: int = GIB  # total of all change feeds, about five million changes; the largest are trimmed
-    scan_rows_max: int = 10_000  # rows scanned by one read call
+    # Size of all change feeds together, about five million changes; the largest feeds are trimmed.
+    feed_bytes_max: int = GIB
+    scan_rows_max: int = 10_000  # metadata rows that one read request may scan
     snapshot_bytes_per_s: int | None = None  # rate limit of database snapshots; None: as fast as commits allow
     map_bytes: int | None = None  # LMDB address space, not disk space; None: derived from the drive size
     # Space that is preallocated in a member's database. It is enough for all commands that the member accepts before it
     # detects a full disk.
     preallocate_bytes: int = 32 * MIB
-    free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) a member is low on space
+    # With fewer free bytes than this (or than free_percent_min), a member counts as low on space.
+    free_bytes_min: int = 2 * GIB
     free_percent_min: float = 5.0
 
     # Limits of the chunk daemons
     repair_host_bytes_per_s: int = 0  # repair traffic to and from a host; 0: two thirds of its fastest network card
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # a disk with less free space than this refuses new chunks
-    verified_after_read_max: int | None = None  # replicas verified per day after a read; each costs 200 bytes of memory
+    # Replicas verified per day after a client read; each costs 200 bytes of memory.
+    verified_after_read_max: int | None = None
     # cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
     repair_bytes_per_s: int | None = None
 
     # Limits of uploads
     part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
-    upload_stragglers_max: int = 4  # per upload: stored chunks whose last replica is still pending
+    # Per upload: chunks that count as stored while the write of their last replica is still pending.
+    upload_stragglers_max: int = 4
 
     def is_low_on_space(self, total_bytes: int, free_bytes: int) -> bool:
         """Return whether a disk is so low on free space that commands that need space must be refused."""
@@ -186,18 +191,21 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     # How long a pack file is kept after compaction; a copy of the disk that is in progress may need it.
     compacted_pack_s: float = 86400.0
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    # Replaces horizon_s while a disk is nearly full; writers renew their uncommitted chunks 4 times within it.
+    # The retention of unreferenced chunks while a disk is nearly full, instead of horizon_s. Writers renew the
+    # protection of their uncommitted chunks 4 times within this period.
     horizon_full_s: float = 180.0
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
     lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days
     feed_retention_s: float = 604800.0  # changes are kept for 7 days, and longer if a target has not received them
-    late_acks_s: float = 0.2  # how long acknowledgements that arrive after the commit are batched
+    # How long replica acknowledgements that arrive after an object's commit are collected into one batch.
+    late_acks_s: float = 0.2
     failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
     console_session_s: float = 43200.0  # lifetime of a web console session: 12 hours
     shutdown_s: float = 10.0  # a node that takes longer than this to shut down is killed
     restart_backoff_min_s: float = 0.2
     restart_backoff_max_s: float = 10.0
-    memory_wait_s: float | None = None  # wait for transfer memory before 503 SlowDown; None: see `cluster.memory`
+    # How long a request waits for transfer buffers before it gets 503 SlowDown; None: see `cluster.memory`.
+    memory_wait_s: float | None = None
     scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
     absent_after_s: float = 900.0  # a daemon's replicas are recreated elsewhere after it is down for 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days

@@ -52,7 +52,7 @@ def report_blocked_syscalls_as_enosys() -> None:
     """
     if IS_LINUX and sys.maxsize > 2**32:
         newer = _NEWER_CALLS.get(os.uname().machine, ())
-        # With these arguments, a call that reaches the kernel does nothing.
+        # Probe the newer system calls. With these invalid arguments, a call that reaches the kernel does nothing.
         refused = [one for one in newer if libc.syscall(one, -1, 0, 0, 0, 0) < 0 and ctypes.get_errno() == errno.EPERM]
         if refused:
             make_syscalls_fail(refused, errno.ENOSYS)

@@ -15,7 +15,8 @@ SLOW_S = 0.5
 REFRESH_INTERVAL_S = 1.0
 """The minimum interval between two background lookups of the same name."""
 
-_answers: dict[str, tuple[float, list[str] | None]] = {}  # when the lookup began, and its answer if it was slow
+# By host name: when its last lookup began, and the answer if that lookup was slow.
+_answers: dict[str, tuple[float, list[str] | None]] = {}
 _repeated_at: dict[str, float] = {}
 
 

@@ -23,7 +23,7 @@ FAULTS_PER_S_MIN = 5
 """The lowest rate of major page faults that indicates memory pressure. Running new code causes fewer."""
 
 _SYNCS = 64
-_SLOW_SYNC_S = 0.01  # faster syncs skip the kernel's CPU counters, which would slow them
+_SLOW_SYNC_S = 0.01  # syncs faster than this do not read the kernel's CPU time counters, which would slow them down
 _RECENT_S = 300.0
 
 

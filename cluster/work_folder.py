@@ -71,8 +71,8 @@ class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def subject(self) -> str:
-        """The name that identifies this problem in the status: its first node, because other hosts know a drive only by
-        its disk."""
+        """The name that identifies this folder problem in the cluster status. It is the first affected node, because
+        other hosts know a drive only by the name of its disk."""
         return min(self.nodes, default="layout")
 
     @property

@@ -171,7 +171,8 @@ def main(profile: str | None) -> None:
     trilith ls photos                list the bucket
     trilith status                   check the cluster's health
     """
-    if profile == "":  # probably an unset shell variable; the default profile could be the wrong cluster
+    # An empty --profile probably comes from an unset shell variable; the default profile could be the wrong cluster.
+    if profile == "":
         raise click.UsageError("--profile needs a name")
     if isinstance(sys.stdout, TextIOWrapper):  # escapes characters that the terminal cannot encode, instead of failing
         sys.stdout.reconfigure(errors="backslashreplace")

@@ -24,8 +24,8 @@ __all__ = [
 ]
 
 _PER_OBJECT_ERROR_CODES = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
-"""The codes of Unavailable errors that affect only one object, so that a command can skip it. After other errors, such
-as NoQuorum, the next object would fail too."""
+"""The codes of Unavailable errors that affect only one object, so that a command can skip that object. After other
+errors, such as NoQuorum, the next object would fail too."""
 
 
 class SkippedObjects:
@@ -61,7 +61,7 @@ class SkippedObjects:
 
 
 def confirm(otherwise: str = "nothing was changed", *, option: str = "--yes") -> None:
-    """Ask the user to confirm what was printed.
+    """Ask the user to confirm the action that the command has just described.
 
     Raises Refused (NotConfirmed) if the user declines or no answer can be read. The error message includes `otherwise`,
     and the `option` that skips the prompt. Close all connections first, because the user may take a long time.

@@ -10,7 +10,7 @@ from api.protocols.rest.schema import RATE_BYTES_MIN, QuotaEntry, RateLimits
 from cluster.text import human_bytes, plural
 
 _NO_LIMIT = 0
-"""The parsed value of `none`, which removes a limit."""
+"""The parsed value of the word `none`, which removes a quota or rate limit."""
 
 
 class _LimitType(click.ParamType[int]):

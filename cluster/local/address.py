@@ -53,7 +53,8 @@ def find_local_address_and_nodes(config: Config) -> tuple[str, list[Server]]:
         return (isinstance(node, ChunkdConfig) and has_run(node)) or os.path.exists(config.path(node.directory))
 
     def locality_score(host: str) -> tuple[bool, bool, bool]:
-        # A disk is the best evidence: a member may have moved away since it ran here, but a disk cannot.
+        # A disk that has run here is the best evidence of this host's address: a member may have moved away since it
+        # ran here, but a disk cannot move.
         have_run = [*filter(has_run, hosts[host])]
         return any(isinstance(node, ChunkdConfig) for node in have_run), bool(have_run), is_this_host(host)
 

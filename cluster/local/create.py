@@ -72,7 +72,7 @@ DRAFT_NAME = f".{FILE_NAME}.draft"
 _COPIES = 3
 _DISK_FOLDERS = ("space-*/??", "space-*", "temp/space-*/??", "temp/space-*", "temp", "quarantine", "trash")
 """Glob patterns of the folders that `chunkd.store.layout.format_disk` creates on a disk, with subfolders first."""
-_SOCKET_NAME_BYTES = 32  # reserved for the longest node name plus ".sock"
+_SOCKET_NAME_BYTES = 32  # bytes of a socket path that are reserved for the longest node name plus ".sock"
 
 
 @dataclass(frozen=True)
@@ -443,7 +443,8 @@ def _prepare_node_folders(draft: Path, config: Config, origin: RestoreSource | N
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
-                    # `tie` only calls prctl.
+                    # `tie`, which makes the child exit with its parent, only calls prctl, so it is safe as a
+                    # preexec_fn.
                     preexec_fn=make_in_fork_node_runner(command) if forks else tie,  # noqa: PLW1509
                 )
                 started.append((node.name, stack.enter_context(process)))

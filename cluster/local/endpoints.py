@@ -78,7 +78,8 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
         others = "--dir FOLDER selects a cluster in another directory, and --endpoint URL selects one on another host"
         others += " (`trilith login URL` saves that URL)"
         message = f"no cluster is ready in {directory}; {start_command(directory)} starts one, {others}"
-        if not os.path.exists(directory / FILE_NAME):  # a wrong path is more likely than a missing cluster
+        # A mistyped folder path is more likely than a cluster that has not been created yet.
+        if not os.path.exists(directory / FILE_NAME):
             message = (
                 f"{directory} has no cluster. {others}. To create a new cluster instead, run {start_command(directory)}"
             )

@@ -33,7 +33,7 @@ def has_signalled_ready(descriptor: int) -> bool:
     """Return whether the child has signalled readiness through the pipe since the last call."""
     try:
         return bool(os.read(descriptor, 1))
-    except BlockingIOError:  # no data yet, and a grandchild keeps the write end open
+    except BlockingIOError:  # the pipe has no data yet, and a grandchild process keeps its write end open
         return False
 
 

@@ -38,7 +38,7 @@ def preload_modules_for_fork() -> bool:
         for role in _SHARED_ROLES:
             _import_main(role)
         importlib.import_module("setproctitle")
-    except ImportError:  # the node then fails in its own process, and logs the reason
+    except ImportError:  # after a failed import, the node fails in its own process and logs the reason there
         return False
     record_package_install_times()
     _grow_intern_table()

@@ -199,7 +199,8 @@ def moved_member_address(config: Config, node: MemberConfig | ChunkdConfig) -> s
     if isinstance(node, MemberConfig):
         with contextlib.suppress(OSError):  # a failed drive must not keep the other nodes from starting
             location = Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
-            # The file is not rewritten, because its drive may be away while the host's address changes.
+            # Apply the host's address change when reading. The member's address file is not rewritten, because its
+            # drive may be unmounted while the address changes.
             return change.with_new_address(location) if (change := read_address_change(config)) else location
     return ""
 

@@ -23,8 +23,8 @@ FILE_BYTES_MAX = 64 * MIB
 
 _PIPE_BYTES = 512 * KIB  # holds the log lines of 2,000 requests; all pipes of a user may total 64 MiB (pipe(7))
 _TAIL_BYTES = 32 * KIB
-_BATCH_S = 0.2  # lines are batched, because each write costs as much as a small request
-_WRITE_S = 1.0  # a slower write continues in the background
+_BATCH_S = 0.2  # log lines are batched for this long, because each file write costs as much as serving a small request
+_WRITE_S = 1.0  # how long to wait for a write to the log file; a slower write continues in the background
 
 
 class LogPipe:
@@ -83,8 +83,8 @@ class LogPipe:
         async with self._flushing:
             with suppress(BlockingIOError):
                 new = os.read(self._ends[0], _PIPE_BYTES) if self._ends else b""
-                # Several busy processes may share the pipe, so shorten the interval until a batch fills a quarter of
-                # it.
+                # Several busy processes may share the log pipe, so shorten the batching interval until one batch fills
+                # a quarter of the pipe.
                 self._batch_s = min(_BATCH_S, self._batch_s * min(2, _PIPE_BYTES / 4 / (1 + len(new))) + 0.001)
                 self._tail = (self._tail + new)[-_TAIL_BYTES:]
                 if new and self._show:
@@ -112,6 +112,7 @@ class LogPipe:
             with file.open("ab") as log:
                 log.write(lines)
         except OSError as error:
-            if error.errno not in DISK_FULL_ERRNOS:  # a full drive may have stored a part, so do not retry
+            # A full drive may have stored a part of the lines, so do not retry the write in that case.
+            if error.errno not in DISK_FULL_ERRNOS:
                 self._unwritten = lines if len(lines) <= _PIPE_BYTES else b""
         self._busy.discard(file)

@@ -50,7 +50,7 @@ def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_resul
     live = work_folder_if_running(folder)
     try:
         owner = cluster_owner_stat(live, mark)
-    except OSError:  # the command creates the folder later, or reports the error
+    except OSError:  # the cluster folder cannot be examined; the command creates it later, or reports the error
         owner = None
     if owner is None or owner.st_uid == os.geteuid():
         if os.geteuid() == 0:

@@ -294,7 +294,7 @@ def _names_not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
 
 
 def _create_ca_and_certificate(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
-    # The certificate is written last, so an interrupted call starts over.
+    # The certificate file is written after the CA and key files, so an interrupted creation starts over.
     (folder / CERTIFICATE).unlink(missing_ok=True)
     write_public_file(folder, KEY, make_key_pair()[0])
     write_public_file(folder, CA_KEY, make_key_pair()[0])
@@ -316,7 +316,8 @@ def _write_certificate(folder: Path, names: list[x509.GeneralName]) -> None:
         _read_key(folder, CA_KEY),
         _server_auth_usage(),
         x509.SubjectAlternativeName(dict.fromkeys(names)),
-        # Two days shorter, because the start is backdated by a day and the end date is inclusive.
+        # Two days shorter than the maximum lifetime, because the start is backdated by a day and the end date is
+        # inclusive.
         valid=LIFETIME_MAX - timedelta(days=2),
     )
     write_public_file(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))

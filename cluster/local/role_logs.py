@@ -8,7 +8,7 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 
-_REASON_BYTES = 16 * 1024  # read from the end of a log to find its last line
+_REASON_BYTES = 16 * 1024  # number of bytes read from the end of a log to find its last line
 
 
 def last_logged_reason(log_file: Path) -> str:

@@ -61,7 +61,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
             mode = file.stat().st_mode & (0o700 if "@" in config.audit.webhook or config.has_secrets else 0o777)
             write_file(file, after, mode)
             with suppress(PermissionError):  # network shares may have fixed modes
-                file.chmod(mode)  # the umask may have removed bits
+                file.chmod(mode)  # restore the file's mode, because the umask may have removed permission bits
     return config
 
 

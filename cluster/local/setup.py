@@ -166,7 +166,7 @@ def _with_checksum(setup: HostConfigBackup) -> HostConfigBackup:
 
 
 def _reload_config(config: Config) -> Config:
-    with suppress(Refused, OSError):  # the file may be in the middle of an edit
+    with suppress(Refused, OSError):  # `cluster.toml` may be unreadable because someone is editing it
         return load(Path(config.base, FILE_NAME))
     return config
 

@@ -24,9 +24,11 @@ Such a supervisor echoes no warnings, because its standard error is a file that 
 
 PERIOD_S = 60.0
 REPEATS_MAX = 3
-"""The maximum number of lines with the same event that are echoed for one node in one period."""
+"""The maximum number of log lines with the same event that are echoed to standard error for one node in one rate-limit
+period."""
 TEXT_LINES_MAX = 100
-"""The maximum number of non-JSON lines that are echoed for one node in one period. It fits a traceback."""
+"""The maximum number of non-JSON log lines that are echoed to standard error for one node in one rate-limit period. It
+fits a traceback."""
 
 _LEVEL = re.compile(rb'"level": ?"(warning|error|critical)"')  # cannot match inside a value, where quotes are escaped
 _EVENT = re.compile(rb'"event": ?"(\w*)')
@@ -34,7 +36,7 @@ _TEXT = re.compile(rb"\n[^{\n]")
 _REFUSALS = (b"refused", b"refused_to_start", b"retired")  # the supervisor reports or handles these events itself
 _PRIORITIES = {b"warning": "<4>", b"error": "<3>", b"critical": "<2>"}  # journal priority prefixes from sd-daemon(3)
 _PENDING_BYTES_MAX = 256 * KIB
-_WRITE_S = 0.1  # a slower write continues in the background
+_WRITE_S = 0.1  # how long to wait for a write to standard error; a slower write continues in the background
 
 
 class WarningEcho:

@@ -98,7 +98,7 @@ _STABLE_S = 5.0  # a process that has run this long has its restart backoff rese
 _EXITS_MAX = 3  # after this many exits, a process counts as failed whenever it is not ready
 _LOCK_TRIES = 10  # attempts to acquire the supervisor lock, which `is_supervised` may briefly hold
 _STORE_S = 60.0
-_KILLED_S = 2.0  # wait after SIGKILL, which a process blocked on a drive can survive
+_KILLED_S = 2.0  # how long to wait for a process to exit after SIGKILL, which a process blocked on a drive can survive
 _MOUNT_CHECK_S = 2.0
 # The order in which roles are stopped: clients before their servers.
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))
@@ -121,8 +121,8 @@ class SupervisedNode:
     # Cancels the wait for the process to exit.
     exit_wait_scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     restarts: int = 0
-    failed_starts: int = 0  # counted since the node was last ready
-    given_up: int | None = None  # set to the exit code if the node is not restarted
+    failed_starts: int = 0  # number of failed starts since the node was last ready
+    given_up: int | None = None  # the node's last exit code if the supervisor has stopped restarting it
     failure: str = ""  # why the node is not expected to become ready
     process: subprocess.Popen[bytes] | None = None
     # A process that `_start_process` forked but that is not supervised yet.
@@ -135,8 +135,8 @@ class SupervisedNode:
     supervision_finished: trio.Event = field(default_factory=trio.Event)
     readd_after_removal: bool = False  # whether to add the node again after its removal
     is_replaceable: bool = False  # whether `trilith server` can replace the node without an operator
-    paused: bool = False  # stopped on request
-    is_drive_failed: bool = False  # paused because its drive has failed
+    paused: bool = False  # whether the node was stopped at an operator's request
+    is_drive_failed: bool = False  # whether the node is stopped because its drive has failed
 
     @property
     def name(self) -> str:
@@ -208,7 +208,8 @@ def keep_pid_file(run: Path) -> Iterator[None]:
     # A killed supervisor may have left `endpoints.json`. A client that sees the new pid file must not see old URLs.
     (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
     if (before := signal.getsignal(signal.SIGUSR1)) is not signal.SIG_IGN:
-        signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
+        # A node start or stop request may send SIGUSR1 before the handler is installed.
+        signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     try:
         write_pid(run / PID_FILE, os.getpid())
         yield
@@ -304,7 +305,7 @@ class Supervisor:
         self.changed = trio.Event()
         """Set on each request, and when a process becomes ready or exits. Its only waiter replaces it with a new
         event."""
-        # One thread per node, because its drive may hang.
+        # One folder-check thread per node, because a node's drive may hang.
         self._folder_check_limiters = defaultdict[str, trio.CapacityLimiter](lambda: trio.CapacityLimiter(1))
         self.children = [SupervisedNode(node, self._command_line(node)) for node in config.nodes]
 
@@ -348,7 +349,8 @@ class Supervisor:
     def fork_children(self) -> None:
         """Start the children as forks, where that is possible. Call it just before the `trio.run` of `running`."""
         for child in self.children if preload_modules_for_fork() else ():
-            with contextlib.suppress(OSError):  # `running` tries again, and reports the error
+            # If the fork fails, `running` tries to start the node again, and reports the error.
+            with contextlib.suppress(OSError):
                 if read_pid(self._pid_file(child.name)) is None:
                     child.forked = self._start_process(child, forks=True)
                     child.process = child.forked[0]
@@ -381,7 +383,8 @@ class Supervisor:
                         nursery.start_soon(self._stop_child, child)
         writers = filter(_writes_chunks, self.children)
         if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
-            # Flag the disks now, because no pid file remains to reveal the crash at the next start.
+            # Flag this host's disks as possibly under-replicated now, because no pid file remains to reveal the crash
+            # at the next start.
             await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
     async def stop_for_failed_drive(self, child: SupervisedNode) -> None:
@@ -414,7 +417,8 @@ class Supervisor:
                 child.paused = child.is_drive_failed = False
                 backoff = timings.restart_backoff_min_s
                 continue
-            # Check for data before the process runs, because the drive may be mounted just before the process exits.
+            # Check whether the node's folder has data before its process runs, because the drive may be mounted just
+            # before the process exits.
             lacked_data = await self._node_folder_has_data(child.node) is False
             if child.stopping.is_set() or (child.paused and child.forked is None):
                 continue
@@ -498,7 +502,8 @@ class Supervisor:
 
     async def _serve_start_stop_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
-            self._handle_requests(nursery)  # requests that arrived before the handler was installed
+            # Handle start and stop requests that arrived before the signal handler was installed.
+            self._handle_requests(nursery)
             task_status.started()
             async for _ in asked:
                 self.changed.set()

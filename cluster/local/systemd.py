@@ -111,10 +111,10 @@ def _fill_template(
     return text.format(
         what=what,
         program=quote_unit_value(executable),
-        # Systemd expands variables only in arguments.
+        # Escape `$` only in the command's arguments, because systemd expands variables nowhere else in the unit.
         arguments=" ".join(map(quote_unit_value, arguments)).replace("$", "$$"),
         folder=quote_unit_value(folder),
-        # The `-` prefix lets the folder be missing.
+        # The `-` prefix tells systemd that a writable folder may be missing.
         writable="".join(f" {quote_unit_value(f'-{one}')}" for one in writable),
         user=user,
         capabilities=capabilities,

@@ -67,7 +67,8 @@ class PeerCheck:
         self._registry = Registry(cluster_id)
         self._is_stored = True
         self._version: tuple[int, int] | None = None
-        self._watching = trio.lowlevel.RunVar[trio.Lock]("watching")  # a process may run trio several times
+        # One lock per trio run, because a process may call `trio.run` several times.
+        self._watching = trio.lowlevel.RunVar[trio.Lock]("watching")
         self._links = WeakKeyDictionary[PeerConnection, NodeKey]()
         self.may_be_stale = False
         self._own_hosts: set[str] = set()
@@ -178,7 +179,8 @@ class PeerCheck:
             reason = f"{error}; other hosts are refused until a member replaces the file, or you delete it"
             _log.error("register_unreadable", file=str(self._file), reason=reason)
             return Registry(empty.cluster_id, enforced=True)
-        return found if found.cluster_id == empty.cluster_id else empty  # a restored cluster may reuse the folder
+        # Ignore another cluster's registry, because a restored cluster may reuse the tls folder.
+        return found if found.cluster_id == empty.cluster_id else empty
 
     def _write_file(self, registry: Registry, forged: Registry | None) -> None:
         with open(self._folder / f"{FILE_NAME}.lock", "a") as lock:

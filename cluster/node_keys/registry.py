@@ -237,7 +237,8 @@ def may_replace_registry(known: Registry, offered: Registry, sender: NodeKey) ->
     """Return whether a host should accept the registry that a peer offers, replacing the `known` one."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
-    # Check only the sender, not the signature: this host may not yet have the key of any node that signs registries.
+    # While the registry is not enforced, check only the sender, not the signature: this host may not yet have the key
+    # of any node that signs registries.
     if not known.enforced:
         return known.admits(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}

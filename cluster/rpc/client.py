@@ -45,7 +45,7 @@ _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
 
 _INFREQUENT_CALL_GAP_S = 0.05
-"""The gap between calls above which the deadline timer is stopped after each response.
+"""The gap between RPC calls above which the shared deadline timer is stopped after each response.
 
 For such infrequent calls, stopping the timer costs less than letting it wake the process.
 """
@@ -156,7 +156,8 @@ class Channel:
             failure = "the peer's address has changed"
             with trio.CancelScope() as self._attempting:
                 failure = await self._connect_and_run()
-            if self._up.is_set():  # the attempt had connected, so reset the backoff
+            # This connection attempt had succeeded before it was lost, so reset the reconnect backoff.
+            if self._up.is_set():
                 self._up = trio.Event()
                 delay = _FIRST_RETRY_S
             if failure != self.failure:
@@ -315,7 +316,8 @@ class _Session:
             self._next_deadline = self._alarm.deadline = deadline
 
     async def _watch_deadlines(self) -> None:
-        """Expire calls at their deadlines with one shared timer. A cancel scope per call costs more than the call."""
+        """Expire RPC calls at their deadlines with one shared timer. A trio cancel scope for each RPC call would cost
+        more than the RPC call itself."""
         while True:
             with trio.CancelScope(deadline=self._next_deadline) as self._alarm:
                 await trio.sleep_forever()
@@ -325,7 +327,7 @@ class _Session:
             self._next_deadline = min((call.deadline for call in self.calls.values()), default=inf)
 
     async def _write(self) -> None:
-        with suppress(trio.BrokenResourceError):  # the reader task reports the reason
+        with suppress(trio.BrokenResourceError):  # the reader task reports why the connection broke
             await self.queue.run()
         self._connection.close()
 
@@ -350,7 +352,7 @@ class _Session:
         else:
             raise FrameError(f"a server sent a frame of kind {frame.kind}")
         call = self.calls.pop(frame.request_id, None)
-        if call is not None:  # the call is missing if it was cancelled
+        if call is not None:  # the response has no pending RPC call if that call was cancelled
             call.on_response(response)
 
 

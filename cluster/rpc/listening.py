@@ -50,7 +50,7 @@ async def _start_local_socket(
     if (location := local_socket_for(dialled, me)) is not None:
         try:
             await nursery.start(serve, service, location, me, config.limits, config.timings)
-        except (Refused, OSError) as error:  # local processes then use TCP
+        except (Refused, OSError) as error:  # without the Unix socket, processes on this host connect over TCP
             _log.warning("no_shortcut", address=str(location), reason=str(error))
 
 
@@ -61,7 +61,8 @@ async def _serve_other_hosts(nursery: trio.Nursery, service: Service, me: NodeId
     while True:
         try:
             await serve(service, location, me.with_current_keys(), config.limits, config.timings)
-        except (Refused, Unavailable) as error:  # the node keeps serving its own host
+        # If listening for other hosts fails, the node keeps serving its own host.
+        except (Refused, Unavailable) as error:
             if error.code != logged:
                 _log.error("not_listening", address=str(location), code=error.code, reason=error.message)
             logged = error.code

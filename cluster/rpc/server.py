@@ -226,7 +226,7 @@ async def serve(
 
 @dataclass(frozen=True)
 class _Server:
-    """A listener, and what all its connections share."""
+    """An RPC listener, and the service, settings and connection limit that all its connections share."""
 
     service: Service
     listener: Listener
@@ -352,7 +352,8 @@ class _Session:
         try:
             await self._queue.run()
         except trio.BrokenResourceError:
-            self._connection.close()  # this stops the reader task, which raises the error
+            # Closing the connection stops the reader task, which then raises the connection error.
+            self._connection.close()
 
     async def _read(self, nursery: trio.Nursery) -> None:
         parser = FrameParser(self._server.limits.frame_bytes_max)

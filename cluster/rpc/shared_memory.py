@@ -58,7 +58,7 @@ class SharedMemory(mmap.mmap):
             reserved = mmap.mmap(-1, size + _HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
         except OSError:
             return
-        with reserved:  # closing the reservation also unmaps what was mapped over it
+        with reserved:  # closing the reserved address range also unmaps the memory that was mapped over it
             start = ctypes.addressof(ctypes.c_char.from_buffer(reserved))
             start += -start % _HUGE_PAGE_BYTES
             access = mmap.PROT_READ | mmap.PROT_WRITE

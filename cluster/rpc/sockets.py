@@ -234,7 +234,7 @@ def _open_unix_listener(address: UnixAddress) -> Generator[socket.socket]:
         with suppress(FileNotFoundError):
             if not stat.S_ISSOCK(path.lstat().st_mode):
                 raise Refused("BadAddress", f"{path} exists and is not a socket")
-            path.unlink()  # this process holds the lock, so the socket's owner is dead
+            path.unlink()  # this process holds the socket's lock file, so the process that created the socket is dead
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
             sock.setblocking(False)
             sock.bind(address.path)

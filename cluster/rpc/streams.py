@@ -104,7 +104,7 @@ class Connection:
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.socket = sock
-        self._drained = False  # the last read consumed everything that had arrived
+        self._drained = False  # whether the last read consumed all bytes that had arrived on the socket
         self._arrivals = select.poll()
         self._arrivals.register(sock, select.POLLIN)
 
@@ -484,7 +484,7 @@ class TlsConnection(Connection):
     @override
     def prepare_for_transfers(self) -> None:
         super().prepare_for_transfers()
-        self._tracks_records = False  # a transfer has its own timeout
+        self._tracks_records = False  # stop timing incomplete TLS records, because a bulk transfer has its own timeout
 
     @override
     def set_tls_record_timeout(self, within_s: float) -> None:
@@ -492,8 +492,8 @@ class TlsConnection(Connection):
 
     @override
     def _read(self, view: memoryview) -> int:
-        """Decrypt everything that has arrived and fits into `view`. A return to trio costs more than several
-        records."""
+        """Decrypt all received TLS records that fit into `view`, because a return to the trio event loop costs more
+        than decrypting several records."""
         size, fetched = self._decrypt(view) if self._holds_bytes else 0, self._fetch_bytes
         # Limit the number of socket reads, because nearly empty TLS records might never fill the buffer.
         fetches_left = len(view) // self._fetch_bytes + 2

@@ -282,7 +282,7 @@ class TransferStream:
             view = view[size:]
             if on_bytes is not None:
                 on_bytes(size)
-        if view:  # the cancel scope and the task switch are needed only for waiting
+        if view:  # set up the timeout's cancel scope and switch tasks only if more bytes must be awaited
             with self._idle_timeout(first_s) as scope:
                 while view:
                     size = await self._connection.receive_expected_into(view)

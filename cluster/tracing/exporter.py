@@ -104,7 +104,8 @@ class SpanExporter:
             sampler=None if ratio is None else ParentBasedTraceIdRatio(ratio),
             resource=Resource.create(dict(names)).merge(OTELResourceDetector().detect()),
             id_generator=self._ids,
-            shutdown_on_exit=False,  # the shutdown would wait for a collector that does not respond
+            # Shutting the span provider down at exit would wait for a collector that does not respond.
+            shutdown_on_exit=False,
         )
         self._processor = BatchSpanProcessor(OTLPSpanExporter(session=_make_session()))
         provider.add_span_processor(self._processor)

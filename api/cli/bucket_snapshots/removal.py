@@ -11,7 +11,8 @@ from api.client.paths import bucket_path
 from cluster.errors import Unavailable
 
 _STALL_TIMEOUT_S = 120
-"""How long the removal waits without progress before it fails. A failed steward is replaced within seconds."""
+"""How long the removal of a bucket with snapshots waits without progress before it fails. A failed steward is replaced
+within seconds."""
 
 
 def check_may_remove_snapshots(client: Client, bucket: str) -> None:

@@ -68,7 +68,8 @@ def set_history_and_schedules(
 
 def remove_snapshot(client: Client, bucket: str, label: str) -> None:
     """Remove a snapshot. Raises Refused (NoSuchSnapshot) if the bucket has no snapshot with this label."""
-    if not LABEL_PATTERN.fullmatch(label):  # a proxy could normalize the label `..` to the path of the bucket itself
+    # A proxy could normalize the snapshot label `..` in the URL to the path of the bucket itself.
+    if not LABEL_PATTERN.fullmatch(label):
         raise Refused(
             "NoSuchSnapshot", f"the bucket {bucket!r} has no snapshot {label[:100]!r}", detail={"status": "404"}
         )

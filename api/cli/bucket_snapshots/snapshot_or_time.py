@@ -25,5 +25,5 @@ def resolve_snapshot_or_time(client: Client, bucket: str, typed: str) -> str:
     if time_ms is None:
         if ":" in typed or " " in typed or not typed:
             raise Refused("InvalidTime", f"{typed!r} is neither a snapshot label nor a time such as {TIME_EXAMPLES}")
-        return typed  # an unknown label; the server's error will list the existing snapshots
+        return typed  # the text is an unknown snapshot label; the server's error will list the existing snapshots
     return iso_time(time_ms)

@@ -91,7 +91,7 @@ def check(
     request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
     printer = _CheckPrinter(as_json=as_json)
     if read:
-        parse_name(read)  # refuses an invalid name before anything is sent
+        parse_name(read)  # refuses an invalid BUCKET[/PREFIX] in --read before any request is sent
     if not delete_lost and (remote := find_remote_operator_access(directory, endpoint)):
         sys.exit(_print_remote_check_outcome(request, check_remotely(remote, request)))
     config = load_cluster_config(directory)
@@ -186,7 +186,8 @@ def wait_for_latest_check(access: ConnectionSettings) -> tuple[CheckRequest, Che
 
 
 def _fetch_latest_check(access: ConnectionSettings) -> LatestCheck:
-    with Client(access) as client, suppress_refused("MethodNotAllowed"):  # earlier releases do not have this route
+    # Earlier releases do not have the route that returns the latest check.
+    with Client(access) as client, suppress_refused("MethodNotAllowed"):
         return decode(client.call("GET", "/checks"), LatestCheck)
     return LatestCheck()
 

@@ -104,9 +104,10 @@ def run(
         raise Refused("InsecureListen", f"{message}: give --tls-cert and --tls-key, or --insecure-listen")
     _check_networks(proxies)
     token = _read_token(directory, token_file, origins)
-    origin_tls_context(token)  # rejects unusable certificates in the token before anything starts
+    origin_tls_context(token)  # rejects unusable certificates in the edge token before the edge starts
     act_as_owner(directory, starts=True, mark="chunks/*")
-    # Drop root before loading the certificate, to prove that the edge can reload it without root.
+    # Drop root privileges before loading the TLS certificate, to prove that the edge can reload the certificate without
+    # them.
     drop_root_permanently()
     tls = ReloadingCertificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:

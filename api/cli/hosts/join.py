@@ -35,7 +35,8 @@ from cluster.local.sudo import readable_input_path
 from cluster.local.takeover import refuse_minio_data
 
 _STDIN = "-"
-_LISTEN_OPTIONS = ("listen", "admin_listen")  # a container may set these options to empty strings, which mean "not set"
+# A container may set these listen options to empty strings, which mean "not set".
+_LISTEN_OPTIONS = ("listen", "admin_listen")
 
 
 @click.command()
@@ -135,7 +136,7 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
     a new cluster. A host that is added to the list, or that has lost its folder, joins automatically.
     """
     require_linux()
-    read_hosts(hosts)  # rejects an invalid host list or secret before anything starts
+    read_hosts(hosts)  # rejects an invalid host list or secret before any process starts
     read_secret(secret_file)
     if options["apply_file"]:
         from api.operator.declarations.file.reading import read_declaration  # slow to import

@@ -180,7 +180,7 @@ def _print_import_plan_and_set_exit_code(
         notes = [*dict.fromkeys(notes + [f"{what}: {reason}" for what, reason in planned.notes.items()])]
         counts = {"users": len(planned.users), "keys": len(planned.keys)}
     seconds = math.ceil(found.estimated_import_s * plan.objects / max(1, found.objects))
-    # Omitted from the plan here, because the lack of space is printed at the end of the output.
+    # Leave the lack-of-space message out of this copy of the plan, because it is printed at the end of the output.
     printed = plan if as_json else replace(plan, lack_of_space="")
     print_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:

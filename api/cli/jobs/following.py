@@ -1,4 +1,4 @@
-"""Plans and starts a bucket job (a restore, clone or rename), waits for it, and prints its result."""
+"""Plans and starts a bucket job (a restore, clone or rename), waits for the job to finish, and prints its result."""
 
 import shlex
 import sys
@@ -87,7 +87,8 @@ def describe_step(step: PlannedStep) -> str:
 
 
 def describe_counts(counts: Counts) -> str:
-    """Format a job's nonzero counts, such as `3 created, 1 replaced (12 B), 90 unchanged`."""
+    """Format the nonzero object counts of a restore, clone or rename job, such as
+    `3 created, 1 replaced (12 B), 90 unchanged`."""
     numbers = msgspec.structs.asdict(counts)
     size = numbers.pop("bytes")
     del numbers["plain"], numbers["weaker"]

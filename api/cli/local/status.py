@@ -89,7 +89,8 @@ def _fetch_and_print_status(
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
         if remote is None and not as_json and (existing_cluster_directory(folder) / FILE_NAME).exists():
-            # The pid files are readable even when the API is down.
+            # This host's pid files are readable even when the operator API is down, so the process states can still be
+            # shown.
             _print_processes(list(local_process_states(existing_cluster_directory(folder))))
             if advice := address_change_advice(load(existing_cluster_directory(folder) / FILE_NAME)):
                 click.echo(advice)
@@ -97,7 +98,7 @@ def _fetch_and_print_status(
     if remote is None:
         facts["processes"] = list(local_process_states(existing_cluster_directory(folder)))
     if as_json:
-        # The API sends 0 for unknown counts, because older clients reject null.
+        # The operator API sends 0 for replica counts that are unknown, because older clients reject null.
         if "replicas" in facts.get("unknown", ()):
             facts["under_replicated"] |= {"lost": None, "unreachable": None}
         print_json(facts)  # the raw JSON, so that fields added by newer servers are printed too
@@ -248,7 +249,7 @@ def _backup_status_lines(facts: StatusFacts) -> Iterator[str]:
         none = "none since the restore" if facts.paused else "none yet"
         last = none if one.age_s is None else f"{kind}, {human_seconds(one.age_s)} old"
         every = f"; every {human_seconds(one.every_s)}" if one.every_s else ""
-        # The progress covers only the object data.
+        # The backup's progress fraction covers only the object data, not the metadata.
         done = f", {min(99, int(100 * one.progress))} % done" if one.progress else ""
         running = "" if one.progress is None else f"; running{done}"
         if one.age_s is not None or every or running:

@@ -103,7 +103,7 @@ def run_full_backup(
             f"Keep a copy of {config.display_path(config.identity.cluster_key)} off-site, and separate from the backup."
         )
         print_message(f"The backup does not contain it, and without it {need}.")
-    if schedule:  # store the schedule a second time, in case the attempt during the backup run failed
+    if schedule:  # store the backup schedule a second time, in case storing it during the backup run failed
         set_schedule(config, added.destination, schedule)
     if added.not_removed:
         print_message(f"the run is saved, but {escape_for_terminal(added.not_removed)}")
@@ -128,8 +128,8 @@ def _print_resume_hint_on_interrupt() -> Iterator[None]:
 def read_backup_run_manifests(
     text: str, directory: str | None, key_file: Path | None
 ) -> tuple[list[RunManifest], bool]:
-    """Return the manifests of a full backup's readable runs (one run for each time the backup was made), and whether
-    all runs were readable. Print the error for each unreadable run."""
+    """Return the manifests of a full backup's readable runs (a run is one execution of the backup), and whether all
+    runs were readable. Print the error for each unreadable run."""
     unreadable: dict[str, Corrupt | Refused] = {}
     with open_backup(text, directory, key_file) as destination:
         runs = destination.list_runs(unreadable)
@@ -211,7 +211,7 @@ def remove(
     """
     require_linux()
     if names and keep:
-        raise click.UsageError("give either runs or --keep")
+        raise click.UsageError("give either runs or --keep, not both")
     with open_backup(text, directory, cluster_key_file) as destination:
         destination.require_runs(names)
         runs = destination.list_runs({})

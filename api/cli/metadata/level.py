@@ -17,7 +17,8 @@ from metaraft.rows.schema import LEVEL
 from trilith import __version__
 
 _NEXT_LEVEL = 0
-"""The value of `--raise` without a level, which means the next level. No real level is 0, because the first is 1."""
+"""The value that `--raise` gets when no level is given, which means the next feature level. No real level is 0, because
+the first is 1."""
 
 
 @click.command()
@@ -42,7 +43,7 @@ def level(wanted: int | None, directory: str | None, as_json: bool) -> None:
     async def act(operator: MembershipClient) -> tuple[int, list[MemberListing]]:
         members = await operator.list_members()
         now = max(member.level for member in members)
-        if now == 0:  # levels start at 1, so no member has responded
+        if now == 0:  # feature levels start at 1, so level 0 means that no member has responded
             raise Unavailable("NoQuorum", "no member responds")
         if wanted is None:
             return now, members

@@ -142,7 +142,7 @@ def _start_recovered_cluster(folder: Path, plan: steps.RecoveryPlan, options: Re
         code = code or CommandExit.INCOMPLETE
     if advice := name_constraint_advice(folder / Identity().tls, filter(None, [plan.shape.address])):
         print_message(advice)
-    if os.getpid() == 1:  # the container exits with this command, which would kill the cluster uncleanly
+    if os.getpid() == 1:  # as PID 1, this command's exit stops the container, which would kill the cluster uncleanly
         stop_cluster(folder)
         click.echo("The cluster is stopped again. Start the container as usual, and run the next commands in it.")
     click.echo("\n".join(("Next:", *plan.advice)))

@@ -50,7 +50,7 @@ class ServerCommand(click.Command):
 @click.command(cls=ServerCommand)
 @click.argument(
     "words", metavar="[FOLDER]...", nargs=-1, shell_complete=click.Path().shell_complete
-)  # the paths are not checked here, because a failed drive may hang
+)  # the folder paths are not checked here, because access to a failed drive may hang
 @click.option("--address", metavar="[HOST]:PORT", help="The object port (default :9000, on all addresses).")
 @click.option(
     "--console-address",

@@ -214,7 +214,8 @@ def _panel_json(panel: Panel) -> dict[str, Any]:
     if panel.kind == "stat":
         defaults |= {"color": {"mode": "thresholds"}, "thresholds": {"mode": "absolute", "steps": steps}}
         defaults["mappings"] = [_UNKNOWN]
-    # A range query would show the last known value for a number that is currently unknown.
+    # Use an instant query for stat panels: a range query would show the last known value of a metric that is currently
+    # unknown.
     instant = {"instant": panel.kind == "stat"}
     return {
         "type": panel.kind,

@@ -72,7 +72,8 @@ def _poll_trace_pages(client: Client, query: dict[str, str], seconds: float) -> 
     until, is_failing = time.monotonic() + seconds, False
     yield page
     while True:
-        # Fetches one more page, for the requests that completed just before the deadline.
+        # After the deadline, fetch one more page of the trace, for the requests that completed just before the
+        # deadline.
         is_last = time.monotonic() >= until
         try:
             page = decode(client.call("GET", "/trace", query=query | {"cursor": page.cursor}), TracePage)

@@ -91,8 +91,9 @@ class BucketChanges:
 
     def __post_init__(self) -> None:
         if self.copies is not None and self.coded is not None:
-            raise click.UsageError("give either --copies or --coded")
-        settings.build_schedules(self.every, self.keep)  # refuses a bad schedule before anything is changed
+            raise click.UsageError("give either --copies or --coded, not both")
+        # Refuses an invalid snapshot schedule before any bucket setting is changed.
+        settings.build_schedules(self.every, self.keep)
         if self.existing and not (self.encrypt or self.sets_compression):
             raise click.UsageError("--existing needs --encrypt, --compress or --no-compress")
         if self.existing and self.encrypt is False:
@@ -102,7 +103,7 @@ class BucketChanges:
         if self.key is not None and not self.encrypt:
             raise click.UsageError("--key needs --encrypt")
         if self.compress_encrypted and self.compress is False:
-            raise click.UsageError("give either --no-compress or --compress-encrypted")
+            raise click.UsageError("give either --no-compress or --compress-encrypted, not both")
 
     @property
     def scheme(self) -> dict[str, object]:
@@ -146,7 +147,7 @@ class BucketChanges:
             )
         if self.existing and self.encrypt:
             encrypt_existing(client, bucket)
-        # Set the rate limits last, so that they do not slow the requests for the other changes.
+        # Set the bucket's rate limits last, so that they do not slow down the requests that change its other settings.
         if rates := rate_limit_request_fields(self.limit_requests, self.limit_bytes):
             found["limits"] = put("limits", rates)
         return found

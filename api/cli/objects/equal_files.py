@@ -35,7 +35,7 @@ class SyncedFileCache:
     def __init__(self, known: set[bytes]) -> None:
         self.known = known
         self.confirmed: set[bytes] = set()
-        # Files changed after this time are not cached; computed once, before any file is read.
+        # Files changed after this time get no cached fingerprint. The time is computed once, before any file is read.
         self._settled_s = time.time() - UNCHANGED_S_MIN
 
     def is_unchanged(self, file_stat: os.stat_result, key: str, etag: str) -> bool:

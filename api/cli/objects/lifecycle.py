@@ -341,7 +341,7 @@ def _rules_from_arguments(file: str | None, **options: Any) -> Configuration | R
     if file is None:
         return _rule_from_options(**options) if has_options else None
     if has_options:
-        raise click.UsageError("give either a FILE or the options of one rule")
+        raise click.UsageError("give either a FILE or the options of one rule, not both")
     return parse_lifecycle_file(read_document(file, "lifecycle rules"))
 
 
@@ -376,7 +376,7 @@ def _rule_from_options(
         )
     if (to is None) != (move_days is None and move_noncurrent_days is None):
         raise click.UsageError("--to CLASS must be used together with --move-days or --move-noncurrent-days")
-    if prefix == "":  # probably an unset shell variable
+    if prefix == "":  # an empty --prefix probably comes from an unset shell variable
         raise click.UsageError("--prefix is empty; leave it out if the rule is meant for all objects")
     if wrong := [tag for tag in tags if "=" not in tag]:
         raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")

@@ -184,7 +184,7 @@ def files_below(
         raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a directory")
 
     def fail(error: OSError) -> None:
-        raise error  # otherwise an unreadable folder would look empty
+        raise error  # raise the listing error, because otherwise an unreadable folder would look empty
 
     found: list[Path] = []
     left_out: set[Path] = set()
@@ -336,7 +336,7 @@ def require_objects_below(client: Client, prefix: names.Name) -> None:
         return
     message = f"there are no objects below {prefix}"
     single = names.Name(prefix.bucket, prefix.key.removesuffix("/"))
-    with contextlib.suppress(Refused):  # a policy may allow listing only the prefix with its slash
+    with contextlib.suppress(Refused):  # an access policy may allow listing the prefix only with its trailing slash
         if single != prefix and listings.first_key(client, single) == single.key:
             message += f"; {single} is one object, so use `trilith get` or `trilith cp` without -r"
     raise Refused("NoSuchKey", message, detail={"status": "404"})

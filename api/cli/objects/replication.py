@@ -42,7 +42,7 @@ from cluster.text import human_bytes, plural
 _NO_REPLICATION = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.2
 _STATUS_INTERVAL_S = 30.0
-"""How often a command that waits prints the state of the replication."""
+"""How often a command that waits for bucket replication prints the replication state."""
 
 _PAUSED_MESSAGE = "this cluster was restored, and replicates nothing until `trilith resume`"
 
@@ -358,7 +358,7 @@ def _store_replication_and_enable_versioning(
 
 def _print_replication(client: Client, bucket: str, found: BucketReplication, *, as_json: bool) -> None:
     failures, differences = [], []
-    with suppress_refused("AccessDenied"):  # a user who may not list the keys sees only the counts
+    with suppress_refused("AccessDenied"):  # a user who may not list the bucket's keys sees only the replication counts
         if any(link.waiting for link in found.links):
             failures = decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
         if any(link.verification for link in found.links):

@@ -287,7 +287,7 @@ def _delete_extra_files(folder: Path, kept: list[Path], options: SyncOptions, re
         twin = alike.get(fold_case_and_unicode(file))
         return file in needed or (twin is not None and twin.exists() and twin.samefile(file))
 
-    plan = [  # lists all files first, because a deletion could break links
+    plan = [  # list all files before deleting any, because a deletion could break symbolic links
         (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
         for root, _, files in folder.walk(top_down=False, on_error=leave_out)
     ]

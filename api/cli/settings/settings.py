@@ -65,7 +65,7 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
     """
     if not assignments and file is None:
         raise click.UsageError("give KEY=VALUE or --file; `trilith settings list --all` shows the keys")
-    # Read before dropping privileges, because the file may be readable only by root.
+    # Read the settings file before dropping root privileges, because the file may be readable only by root.
     sections = {} if file is None else parse_shared_settings(file.read_bytes(), file)
     config, values = load_cluster_config(directory), dict[str, Any]()
     for name, section in sections.items():

@@ -9,7 +9,8 @@ import click
 from click.shell_completion import CompletionItem
 
 TIMEOUT_S = 1.5
-"""The time limit of a completion. It is short, because the user is waiting at the prompt."""
+"""The time limit for looking up shell completions in the cluster. It is short, because the user is waiting at the
+prompt."""
 
 type Completions = list[CompletionItem[str]]
 

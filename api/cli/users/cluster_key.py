@@ -109,7 +109,7 @@ def rotate(directory: str | None) -> None:
         _run_with_metadata_client(config, lambda meta: _require_feature_level(meta, config))
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
-        # An earlier rotation may have been interrupted after it switched to the new key.
+        # An earlier rotation of the cluster key may have been interrupted after it switched to the new key.
         if keys.next is None and keys.previous:
             sharing.publish_local_files(CLUSTER_KEY)
             if count := _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config)):
@@ -162,7 +162,9 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         if not keys.previous:
-            if sharing.is_shared:  # not an error, because scripts written for earlier releases run this on every host
+            # Having no previous key is not an error here, because scripts for earlier releases run this command on
+            # every host.
+            if sharing.is_shared:
                 click.echo(f"{_key_file_for_display(config)} has no previous key")
                 return
             raise Refused("NoFormerKey", f"{_key_file_for_display(config)} has no previous key")
@@ -243,7 +245,8 @@ async def reencrypt_secrets(meta: Metadata, keys: ClusterKeys, config: Config) -
                 if not sealer.is_encrypted_with_current_key(sealed):
                     changed[access_key] = (sealed, sealer.seal(sealer.unseal(sealed, access_key), access_key))
             except Refused as error:
-                if error.code != "NoSuchAccessKey":  # the key was removed after it was listed
+                # NoSuchAccessKey only means that the access key was removed after it was listed.
+                if error.code != "NoSuchAccessKey":
                     raise
             except Corrupt as error:
                 print_message(error.message)

@@ -146,7 +146,8 @@ def _build_group_policy(cluster: SelectedCluster, buckets: tuple[str, ...], perm
 def _update_group(
     iam: IamClient, name: str, document: str, added: Sequence[str], removed: Sequence[str]
 ) -> dict[str, Any]:
-    for user in removed:  # removals come first, so that these users never get the new permissions
+    # Remove users before changing the policy, so that removed users never get the group's new permissions.
+    for user in removed:
         iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
     if document:
         iam.call("PutGroupPolicy", GroupName=name, PolicyName=POLICY_NAME, PolicyDocument=document)

@@ -30,7 +30,7 @@ _USABILITY_CHECK_S = 10
 """How long `kms rotate` waits without progress before it checks whether the KMS key is usable."""
 
 _STALL_HINT_S = 60
-"""How long `rotate` waits without progress before it prints a troubleshooting hint."""
+"""How long `kms rotate` waits without progress in rewrapping data keys before it prints a troubleshooting hint."""
 
 _NOBODY = "none"
 

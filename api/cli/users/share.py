@@ -112,7 +112,8 @@ def share(
             objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
 
         def origin() -> str:
-            # The client may have failed over from the first endpoint.
+            # Use the client's current endpoint, because the client may have failed over from the first configured
+            # endpoint.
             return client.endpoint if shown_endpoint == access.endpoint else shown_endpoint
 
         if lists:
