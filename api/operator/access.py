@@ -136,7 +136,7 @@ async def _caller_for_access_key(meta: Metadata, query: Mapping[str, str], call:
     access_key = query.get("access_key")
     if access_key is None:
         return ANONYMOUS.caller
-    # Administrators all act under the root access key's name, so this matches that key.
+    # All administrators act under the name of the root access key, so this comparison detects the root access key.
     if access_key == call.principal.name:
         return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)

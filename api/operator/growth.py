@@ -32,7 +32,8 @@ BUCKETS_MAX = 1000
 REPORTED_BUCKETS_MAX = 5
 
 MEASURED_S_MIN = 6 * 3600
-"""The minimum measuring time for a forecast, because an initial upload says nothing about the following days."""
+"""The minimum time for which space usage is sampled before forecasting when the drives will be full, because an initial
+upload says nothing about the following days."""
 
 FORECAST_S_MAX = 1000 * 86400
 """The longest time for which a full drive is forecast. Over a longer time, log files alone would fill any drive."""
@@ -58,7 +59,7 @@ class GrowthTracker:
         self._due_at = -math.inf
 
     async def maybe_sample(self, facts: StatusFacts) -> None:
-        """Take a sample if one is due and all disks have reported their space. Never raises."""
+        """Sample the cluster's space usage if a sample is due and all disks have reported their space. Never raises."""
         space, is_complete = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
         if space is None or not is_complete or trio.current_time() < self._due_at:
             return
@@ -76,7 +77,8 @@ class GrowthTracker:
                 await self._file.write(self._kept)
 
     def facts(self, free_bytes: int | None) -> GrowthFacts | None:
-        """Return the growth rate and the forecast, or None until there are two samples."""
+        """Return the growth rate of the used space and the forecast of when the drives will be full, or None until
+        there are two samples."""
         return None if self._latest is None else growth_between(self._kept[0], self._latest, free_bytes)
 
 
@@ -92,7 +94,7 @@ def samples_to_retain(kept: list[UsageSample], new: UsageSample) -> list[UsageSa
 
 
 def growth_between(old: UsageSample, new: UsageSample, free_bytes: int | None) -> GrowthFacts | None:
-    """Return the growth between two samples, or None if they are less than `SAMPLE_S` apart."""
+    """Return the growth of the used space between two samples, or None if they are less than `SAMPLE_S` apart."""
     if (span_s := new.at_s - old.at_s) < SAMPLE_S:
         return None
     unlisted = min(old.buckets.values()) if len(old.buckets) == BUCKETS_MAX else 0

@@ -18,7 +18,8 @@ from api.runtime.openapi.operations import described
 from cluster.idle import idle_since, sleep_while_idle
 
 POLL_INTERVAL_S = 5
-"""The polling interval. Each poll costs one call to each member and one query (not measured)."""
+"""The interval at which the cluster status is polled for events. Each poll costs one call to each member and one
+metadata query (not measured)."""
 
 IDLE_POLL_INTERVAL_S = 300
 """The status polling interval of an idle process while the status is stable. A node failure triggers a poll without
@@ -85,7 +86,7 @@ class History:
         return list(self._recent)
 
     async def run(self) -> None:
-        """Poll until cancelled."""
+        """Poll the cluster status and record events until cancelled."""
         while True:
             polled_at = trio.current_time()
             await sleep_while_idle(POLL_INTERVAL_S)

@@ -388,8 +388,8 @@ class BacklogFacts(msgspec.Struct):
         left_bytes: int | None = None,
         bytes_per_s: float | None = None,
     ) -> Self:
-        """Build a backlog, and estimate its remaining time from the bytes, or from the item count if they are
-        unknown."""
+        """Build a backlog, and estimate its remaining time from the bytes left, or from the items left if the byte
+        figures are unknown."""
         amount, rate = (left_bytes, bytes_per_s) if left_bytes and bytes_per_s else (left, per_s)
         seconds_left = 0 if not left else int(amount / rate) if rate else None
         return cls(work, unit, left, per_s, left_bytes, bytes_per_s, seconds_left)

@@ -37,7 +37,8 @@ PIECE_BYTES = MIB
 """The size of the pieces in which a body is sent. Pieces are smaller if many downloads share the memory budget."""
 
 AHEAD_BYTES_MAX = 8 * MIB
-"""The maximum read-ahead for one client, enough for 80 MB/s at a round trip of 100 ms. Read-ahead starts at 1 MiB."""
+"""The maximum read-ahead from the origin for one client's download, enough for 80 MB/s at a round trip of 100 ms.
+Read-ahead starts at 1 MiB."""
 
 _RETRY_TIMEOUT_S = 30.0
 """How long a download keeps retrying after it has sent its first bytes, because a client cannot retry half a
@@ -98,9 +99,9 @@ class Download:
         self._held: dict[int, tuple[CachedChunk, int]] = {}  # cached chunks in use, by index of the chunk reference
         self._next: Future[BlockReadResult] | None = None
         self._piece: memoryview | None = None
-        self._frames: FrameReader | None = None  # decompressor for the current reference
+        self._frames: FrameReader | None = None  # decompressor for the chunk that is currently being read
         self._buffer = bytearray()
-        self._needs_disk = False  # whether the last inline read missed the page cache
+        self._needs_disk = False  # whether the last non-blocking read found that its blocks were not in the page cache
         self._set_references(references)
 
     def _set_references(self, references: References) -> None:
@@ -197,8 +198,8 @@ class Download:
         return piece
 
     def _chunk_range_at(self, at: int) -> _ChunkRange:
-        """Return the chunk range from byte `at` of the body to the end of its reference, and hold that chunk in the
-        cache."""
+        """Return the part of a chunk that the body uses from byte `at` of the body onwards, and keep that chunk's cache
+        file from being deleted."""
         number, store = bisect_right(self._starts, at) - 1, self._sources.store
         reference, start = self._references.chunks[number], self._starts[number]
         content = Span(reference.offset + at - start, reference.offset + min(reference.length, self._stop - start))

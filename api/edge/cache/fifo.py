@@ -28,7 +28,8 @@ class S3Fifo:
     def __init__(self) -> None:
         self._small: OrderedDict[bytes, _Item] = OrderedDict()
         self._main: OrderedDict[bytes, _Item] = OrderedDict()
-        self._ghosts: OrderedDict[int, None] = OrderedDict()  # stores hashes, which need less memory than names
+        # The recently evicted items, stored as hashes of their names, which need less memory than the names.
+        self._ghosts: OrderedDict[int, None] = OrderedDict()
         self._small_size = 0
         self.size = 0
 

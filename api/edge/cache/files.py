@@ -54,7 +54,7 @@ class BlockReadResult(NamedTuple):
 
 
 def block_range_mask(first: int, stop: int) -> int:
-    """Return the bitmask of the blocks [first, stop)."""
+    """Return a bitmask in which the bits of the block numbers [first, stop) are set."""
     return (1 << stop) - (1 << first)
 
 

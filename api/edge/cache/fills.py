@@ -77,7 +77,7 @@ class BlockFetcher:
         self._fetch_limiter = trio.Semaphore(self._fetches_max)
 
     def blocks_in_flight(self, chunk_id: bytes) -> int:
-        """Return the set of a chunk's blocks that are being fetched."""
+        """Return the bitmask of a chunk's blocks that are being fetched from the origin."""
         return sum(block_range_mask(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
 
     def read_ahead(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> None:

@@ -73,7 +73,7 @@ class CacheStore:
         return len(self._blocks)
 
     def blocks_of(self, chunk_id: bytes) -> int:
-        """Return the set of a chunk's blocks that are cached."""
+        """Return the bitmask of a chunk's blocks that are cached."""
         held = self._held.get(chunk_id)
         return self._blocks.get(chunk_id, 0) if held is None else held.blocks
 
@@ -142,8 +142,8 @@ class CacheStore:
                 self._delete(chunk_id)
 
     def _delete(self, chunk_id: bytes) -> None:
-        """Delete a chunk's file. This runs inline, because a thread could be late and delete a newer file with the same
-        name."""
+        """Delete a chunk's cache file. The deletion does not run in a thread, because a delayed thread could delete a
+        newer file with the same name."""
         with suppress(OSError):
             os.unlink(files.chunk_file_path(self._folder, chunk_id))
 

@@ -52,7 +52,8 @@ _PER_REQUEST_HEADERS = ("x-amz-request-id", "x-amz-id-2")
 _HEADERS_KEPT_IN_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
 
 CURRENT_AFTER_POLL_S = 3.0
-"""How long cached responses count as up to date after the start of the last successful poll for evictions.
+"""How long the edge's cached responses count as up to date after it started its last successful poll of the origin for
+cache evictions.
 
 The origin answers a poll within a second, so this allows for two polls.
 """
@@ -75,7 +76,8 @@ class EvictionPoller:
 
     @property
     def is_current(self) -> bool:
-        """Whether the edge has received the evictions for all changes, except those of the last few seconds."""
+        """Whether the edge has received the origin's cache evictions for all object changes, except those of the last
+        few seconds."""
         return trio.current_time() < self._current_until
 
     async def run(self) -> None:

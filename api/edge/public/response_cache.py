@@ -94,7 +94,7 @@ class CachedResponses:
 
 
 def estimate_memory_bytes(answer: OriginAnswer, key_bytes: int) -> int:
-    """Return an estimate of the memory needed to cache an answer."""
+    """Return an estimate of the memory needed to cache a response from the origin."""
     response, chunks = answer.response, () if answer.references is None else answer.references.chunks
     headers = sum(_HEADER_BYTES + len(name) + len(value) for name, value in response.headers)
     references = sum(_REFERENCE_BYTES + len(one.ticket) + _FRAMES_BYTES * bool(one.frames) for one in chunks)

@@ -103,10 +103,11 @@ class Reply:
 
 
 class Connection:
-    """One connection to the origin. After each request, `on_end` is called with whether the connection can be reused.
+    """One connection from an edge to its origin. After each request, `on_end` is called with whether the connection can
+    be reused.
 
-    `has_begun_body` and `has_sent_all` show how much of the last request was sent. `received_at` is when the peer last
-    sent data, and `active_at` is when data last moved in either direction.
+    `has_begun_body` and `has_sent_all` show how much of the last request was sent. `received_at` is when the origin
+    last sent data, and `active_at` is when data last moved in either direction.
     """
 
     def __init__(self, stream: Stream, on_end: Callable[["Connection", bool], None]) -> None:
@@ -166,7 +167,8 @@ class Connection:
 
         async def send_body() -> None:
             try:
-                with suppress(ConnectionBroken):  # reading the response reports this failure
+                # A failure to send the body is reported by the task that reads the response.
+                with suppress(ConnectionBroken):
                     await self._send_body(request)
             except (TrilithError, OSError) as error:  # reading the client's body failed
                 outcome.append(error)

@@ -47,7 +47,7 @@ STALL_TIMEOUT_S = 90.0
 """How long a request may wait for the origin without any progress. The origin's own timeouts are shorter."""
 
 _IDLE_S = 30.0
-"""An idle connection is closed after this time, well before the origin closes it."""
+"""The time after which the edge closes an idle connection to its origin, well before the origin would close it."""
 
 _IDLE_MAX = 64
 """The maximum number of idle connections to one host."""
@@ -235,7 +235,7 @@ class Upstream:
         return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READ_METHODS)
 
     async def call(self, name: str, message: bytes, *, wait_s: float = STALL_TIMEOUT_S) -> bytes:
-        """Make an idempotent edge call, and return its complete result.
+        """Call the idempotent method `name` of the origin's API for edges, and return its complete result.
 
         Raises the error that the origin returns, or Unavailable (OriginUnreachable, EdgeRefused).
         """
@@ -253,7 +253,7 @@ class Upstream:
 
     @asynccontextmanager
     async def stream(self, name: str, message: bytes) -> AsyncIterator[AsyncGenerator[bytes]]:
-        """Make an edge call, and yield an iterator over the pieces of its result.
+        """Call the method `name` of the origin's API for edges, and yield an iterator over the pieces of its result.
 
         Raises the error that the origin returns, or Unavailable (OriginUnreachable, EdgeRefused).
         """

@@ -30,7 +30,7 @@ async def connect_to_cluster(config: Config) -> AsyncIterator[tuple[MetaClient, 
     """
     me = operator_identity(config)
     meta = MetaClient(config, me)
-    # No hash list cache: a command reads each chunk only once.
+    # The cache of chunk hash lists has size 0, because an administrative command reads each chunk only once.
     nodes = Nodes.from_config(config, me, meta, HashListCache(0))
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
@@ -56,7 +56,8 @@ class Admin:
 
 
 class Risk(msgspec.Struct, frozen=True):
-    """The reason why an action is unsafe, with the error code for refusing it and advice on what to do instead."""
+    """The reason why an administrative action is unsafe, with the error code for refusing the action and advice on what
+    to do instead."""
 
     refusal_code: str
     reason: str

@@ -82,7 +82,7 @@ class BackgroundProcess:
             started = StartedProcess(key, encoded, int(time.time() * 1000), process.pid)
             try:
                 write_file(self.state_file(".json"), msgspec.json.encode(started))
-            except OSError:  # without its record, the process could never be stopped
+            except OSError:  # without its record file, the background process could never be found and stopped
                 os.killpg(process.pid, signal.SIGKILL)
                 raise
         return started

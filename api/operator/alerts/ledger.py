@@ -95,7 +95,7 @@ class AlertLedger:
         self._name = name
         # When each problem was first seen, by problem id and required duration.
         self._since: dict[tuple[str, float], float] = {}
-        # Unsent alerts; they remain even if the problem ends while the webhook is down.
+        # Alerts that are due but not yet sent. They are kept even if their problem ends while the webhook is down.
         self._due: dict[str, Finding] = {}
         self._seen_at: dict[str, float] = {}
 

@@ -110,7 +110,7 @@ class IssuerSignIn:
     def __init__(self, issuers: tuple[OidcConfig, ...], roles: RoleAssumer, sessions: Sessions, sealer: Sealer) -> None:
         self._configs: dict[str, OidcConfig] = {}
         for each in issuers:
-            if each.client_id:  # one issuer may have several clients
+            if each.client_id:  # one OpenID issuer may be configured several times, with different client ids
                 self._configs[f"{each.issuer} {each.client_id}" if each.issuer in self._configs else each.issuer] = each
         self._issuers = WebIdentityVerifier(issuers)
         self._roles = roles

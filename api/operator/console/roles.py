@@ -123,7 +123,7 @@ class RoleAssumer:
     async def _try_assume_role(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
         action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
         form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
-        request.notes.resource = ""  # so that the logs show only the last role that was tried
+        request.notes.resource = ""  # cleared so that the logs show only the last IAM role that was tried
         post = replace(request, method="POST", path=b"/", query=b"", body=InMemoryBody(form), length=len(form))
         response = await self.iam_api(post)
         if response.error_code == "AccessDenied":

@@ -269,7 +269,7 @@ class Sessions:
         return ""
 
     def _set_cookie_header(self, request: Request, token: str, age_s: int) -> str:
-        # The Origin header reveals TLS that ends at a proxy.
+        # If a proxy terminates TLS, only the Origin header shows that the browser uses HTTPS.
         has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")
         path, secure = self.address.browser_path(request), "; Secure" if has_tls else ""
         return f"{self._cookie}={token}; Path={path}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"

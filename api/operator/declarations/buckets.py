@@ -97,7 +97,8 @@ async def _write_scheme(site: TargetCluster, name: str, table: BucketTable) -> N
     if (table.copies, table.coded) == (None, "auto") and not isinstance(
         (await site.get_bucket(name)).scheme, Replicated
     ):
-        return  # keep the scheme: after a disk is added, reapplying "auto" must not rewrite every object
+        # Keep the bucket's redundancy scheme: after a disk is added, reapplying "auto" must not rewrite every object.
+        return
     scheme = await site.buckets.choose_scheme(table.copies, table.coded, site.new_call())
     assert scheme is not None, "a field group is written only if the file has one of its fields"
     await site.commit(SetScheme(name, scheme))

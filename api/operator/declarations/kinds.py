@@ -13,11 +13,12 @@ type WriteFunction[T] = Callable[[TargetCluster, str, T], Awaitable[None]]
 
 @dataclass(frozen=True, slots=True)
 class FieldGroup[T: Table]:
-    """A group of fields of a resource that are read and written together. The functions take the resource's name.
+    """A group of fields of a declared resource, such as a bucket, that are read from and written to the cluster
+    together. The functions take the resource's name.
 
-    `read` returns every field of the group, in one canonical spelling. `write` receives the file's table, in which
-    omitted fields have their current values; with `only_given`, they stay unset. A group without `write` cannot be
-    changed after the resource is created. `check` rejects a table that does not match the result of the dry run.
+    `read` returns every field of the group, in one canonical spelling. `write` receives the resource's TOML table, in
+    which omitted fields have their current values; with `only_given`, they stay unset. A group without `write` cannot
+    be changed after the resource is created. `check` rejects a table that does not match the result of the dry run.
     """
 
     read: Callable[[TargetCluster, str], Awaitable[Fields]]

@@ -49,7 +49,7 @@ class Counts:
 
 
 def add_gauges(total: ProcessMetrics, other: ProcessMetrics) -> None:
-    """Add the current usage and the limits of another process to `total`."""
+    """Add the gauge metrics (current resource usage and limits) of another API process to `total`."""
     for own, more in ((total.ports["object"], other.ports["object"]), (total.buffers, other.buffers)):
         for name in own.__struct_fields__:
             if name != "refused":

@@ -24,7 +24,8 @@ CONNECTIONS_PER_MESSAGE_MAX = 64
 
 
 class ExtraProcessSetup(msgspec.Struct, frozen=True):
-    """The configuration and keys with which the first process started. The files may have changed since then."""
+    """The configuration and keys with which the main API process started, sent to each extra API process because the
+    files may have changed since then."""
 
     config: Config
     node: ApiConfig

@@ -67,7 +67,7 @@ It uses this time to finish writing replicas and to deliver traces.
 """
 
 _STOP_SHARE = 0.8
-"""The share of `shutdown_s` after which an extra process that is stopping is killed."""
+"""The fraction of the timeout `shutdown_s` after which an extra API process that is still stopping is killed."""
 
 _log = get_logger("extras")
 
@@ -82,14 +82,17 @@ class _ExtraProcess:
     report: ExtraProcessReport | None = None
     workers: WorkerStates = field(default_factory=WorkerStates)
     active: int = 0  # active connections at the last load measurement, plus those passed since
-    surplus: float | None = None  # the number of connections to shed, sent with the next reply
+    # The number of client connections that this process must close to balance the load; sent in the reply to its next
+    # report.
+    surplus: float | None = None
     silent_rounds: int = 0
     empty_rounds: int = 0
     stopping: trio.Event = field(default_factory=trio.Event)
 
     def try_pass_connections(self, arrivals: list[AcceptedConnection], *, is_public: bool) -> bool:
         """Pass connections to the extra process and close them in this one. Return False if it cannot accept them."""
-        self.active += len(arrivals)  # counted even if passing fails, so that other processes are tried next
+        # Counted even if passing the connections fails, so that the next ones go to other processes.
+        self.active += len(arrivals)
         if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
             return False
         origin = FROM_PUBLIC_PORT if is_public else FROM_OBJECT_PORT
@@ -251,7 +254,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
             self._failures += 1
             self._paused_until = max(self._paused_until, trio.current_time() + FAILURE_BACKOFF_S * self._failures)
             _log.warning("extra_process_failed", extra=extra.number, reason=f"the process {describe_exit(exit_status)}")
-            if extra.report:  # the process was serving, so it may have accepted uploads
+            if extra.report:  # the failed process was already serving requests, so it may have accepted uploads
                 self.on_crash()
         self._stop(extra)
         self._extras.remove(extra)

@@ -1,4 +1,4 @@
-"""Decides how many API processes run, and how many connections each of them sheds."""
+"""Decides how many API processes run, and how many client connections each of them closes to balance the load."""
 
 import math
 from collections.abc import Sequence
@@ -56,7 +56,7 @@ class ProcessDemand:
 
 
 def connections_to_shed(active: Sequence[int]) -> list[int]:
-    """Return how many of its active connections each process must shed to balance the load.
+    """Return how many of its active client connections each API process must close to balance the load.
 
     A small imbalance is ignored, because clients would have to reconnect.
     """

@@ -34,7 +34,8 @@ class SlowWork:
         self._running = 0
 
     def respond(self, work: Work) -> OperatorResponse:
-        """Return a response that runs `work` while its body is streamed. `work` cannot use Quart's `request`."""
+        """Return a response that runs the long-running `work` while the response body is streamed. `work` cannot use
+        Quart's `request`."""
         headers = (("content-type", "application/json"), ("x-accel-buffering", "no"), *NO_STORE.items())
         return to_quart_response(Response(200, headers, stream=partial(self._open_body_stream, work)))
 

@@ -76,9 +76,11 @@ class ProcessMetrics(msgspec.Struct):
     latencies_s: dict[str, float]
     events: dict[str, int] = {}
     limited: list[tuple[str, str, str, int]] = []
-    """The requests that a rate limit has refused, by kind, name and limit."""
+    """The number of requests that a rate limit has refused, as tuples of the kind and name of the bucket or user, the
+    limit, and the count."""
     delayed_s: list[tuple[str, str, float]] = []
-    """The time that transfers have waited for a rate limit, by kind and name."""
+    """The time that transfers have waited for a rate limit, as tuples of the kind and name of the bucket or user, and
+    the seconds."""
     extra_pids: list[int] = []
     """The pids of the process's extra processes (`api.operator.extras`). All other fields include these processes."""
     extra_cpu_s: float = 0.0

@@ -11,8 +11,8 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 
 LATE_S = 300
-"""The delay after which a scheduled backup that no host has started is overdue. By then, every host has had a chance to
-start it."""
+"""The delay after which a scheduled backup that no host has started is reported as overdue. Within this delay, every
+host has had a chance to start the backup."""
 
 INTERRUPTIONS_TOLERATED = 5
 """The number of consecutive interruptions of a backup that is tolerated.

@@ -25,7 +25,7 @@ def fold_consequences(survey: StatusInputs, noted: Sequence[ClassifiedFinding]) 
     """Return the status findings (reported problems), with each consequence of a failure moved into the details of the
     finding for that failure."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
-    for one in [*causes]:  # a member and a disk may both report their common drive
+    for one in [*causes]:  # a metadata member and a disk on the same failed drive may both report that drive as a cause
         if any(other is not one and _is_on_affected_drive_or_host(one, other) for other in causes):
             causes.remove(one)
     failures = sum(not one.finding.progress for one in causes)

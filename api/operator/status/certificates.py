@@ -23,7 +23,8 @@ _EXPIRY: MetricDefinition[Certificate] = (
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the certificates that have expired or expire soon."""
-    for one in {one.file: one for one in reversed(survey.certificates)}.values():  # API processes may share a file
+    # Report each certificate file once, because API processes may share a file.
+    for one in {one.file: one for one in reversed(survey.certificates)}.values():
         left_s, at_ms = one.expires_s - time.time(), int(1000 * one.expires_s)
         if left_s <= 0:
             report.add("degraded", f"the certificate {one.file} has expired", *one.renewal, since_ms=at_ms)

@@ -70,7 +70,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         and default not in used
         and not unsupported_coding_reason(default, space.disks)
     ):
-        used[default] = []  # report the usable space even if the server has no bucket yet
+        # List the default scheme, so that its usable space is reported even if the server has no bucket yet.
+        used[default] = []
     for scheme, names in used.items():
         if reason := unsupported_coding_reason(scheme, space.disks):
             buckets = f"{plural(len(names), 'bucket')} with erasure coding ({join_names(names)})"

@@ -153,7 +153,8 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
 def _report_fault(survey: StatusInputs, disk: ChunkdFacts, report: SectionReport, *, writes_fail: bool) -> None:
     name, add = disk.name, partial(report.add, "degraded", host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
     details = (disk.reason and f": {disk.reason}") + "; its replicas are being recreated on other disks" * disk.absent
-    is_only = len(survey.facts.chunkds) == 1  # with a single disk, no other replica could fill a replacement
+    # With a single disk, there is no other replica from which to refill a replacement disk.
+    is_only = len(survey.facts.chunkds) == 1
     force = ["--force"] * writes_fail  # without --force, the commands refuse because too few disks would be left
     members = _failed_members(survey, disk) if disk.reason else []
     location = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
@@ -202,7 +203,8 @@ def _disks_added_since_full(survey: StatusInputs, full: ChunkdFacts, report: Sec
     The list is empty once the steward has moved nothing for so long that these disks cannot be enough.
     """
     disks, earlier = survey.facts.chunkds, survey.memory.disks_when_full[full.name]
-    # The zones of the other disks that existed earlier already store the chunks' other replicas.
+    # Exclude the zones of the other disks that existed when this disk became full: they already store the other
+    # replicas of its chunks.
     other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}
     added = [one.name for one in disks if one.name not in earlier and one.state == "ok" and one.zone not in other_zones]
     moved = survey.space.repair.made if survey.space and survey.space.repair else 0
@@ -340,7 +342,8 @@ def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
         and host_of_disk(disk)
         and not (configured and routable_host_of(parse_address(configured, config.base)))
     ):
-        # Prefer the metadata: the cluster may have become multi-host since this process started.
+        # Prefer the daemon's address in the metadata to the configured one: the cluster may have become multi-host
+        # since this process started.
         return host_of_disk(disk)
     node_address = configured or ("" if disk is None else disk.address)
     return tcp_host(parse_address(node_address)) if node_address.startswith("tcp:") else ""
@@ -369,7 +372,7 @@ def report_scrub(survey: StatusInputs, report: SectionReport) -> None:
         times = [one.seconds_left for one in disks if one.seconds_left is not None]
         left, per_s = sum(one.left for one in disks), sum(one.per_s or 0 for one in disks)
         total = BacklogFacts.with_time_estimate("scrub", "replica", left, per_s)
-        # The slowest disk decides, because each disk scrubs only itself.
+        # The total time left is that of the slowest disk, because each disk scrubs only itself.
         total.seconds_left = max(times) if len(times) == len(disks) else None
         report.backlogs.append(total)
     behind = {one.name: one.verifier.scrub_late_s for one in survey.statuses if one.verifier.scrub_per_s is not None}

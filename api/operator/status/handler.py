@@ -268,7 +268,7 @@ class StatusReader:
         leader = max((one for one in statuses if one.role == "leader"), key=lambda one: one.term, default=None)
         space = None
         if leader is not None:
-            with suppress(TrilithError):  # the leader may have lost its majority
+            with suppress(TrilithError):  # the query can fail because the leader may have lost its majority
                 space = await nodes.space.read(since=trio.current_time())
         slots = {member.slot for member in meta.config.member}  # a member may have been removed in the meantime
         statuses = [one for one in statuses if one.slot in slots]

@@ -71,8 +71,8 @@ class StatusHealthChecks:
         return None
 
     async def _collect_fresh_node_states(self) -> StatusInputs:
-        """Collect the state of all nodes, starting after this call, because older data may miss a host that has just
-        stopped.
+        """Collect the state of all nodes. The collection starts after this method is called, because older data may
+        miss a host that has just stopped.
 
         Concurrent callers share one collection.
         """

@@ -102,7 +102,7 @@ def _report_joining(host: str, report: SectionReport) -> None:
 
 def _report_autojoin_hosts(survey: StatusInputs, report: SectionReport) -> None:
     """Report the hosts in autojoin's list that have not joined, or are still joining. Removed hosts are skipped."""
-    # Tolerate a brief error: the file may be being written.
+    # Report an error only if it persists: autojoin's list of hosts may have been read while it was being written.
     if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):
         report.add("degraded", f"this host cannot let other hosts join: {error}")
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}

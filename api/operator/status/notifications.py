@@ -52,7 +52,8 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 
 
 def _is_stuck(state: SubscriptionState, report: SectionReport) -> bool:
-    """Return whether a subscription's delivery is stuck. Its cursor stays before the oldest undelivered change."""
+    """Return whether the delivery of a subscription's notifications is stuck. The subscription's cursor in the change
+    feed does not advance past the oldest undelivered change."""
     one, progress = state.subscription, state.subscription.progress
     if progress.failing:
         # Track the delivered count as well as the cursor, because trimming a full feed moves the cursor without any

@@ -17,7 +17,8 @@ _PACKS: tuple[MetricDefinition[PackUsage], ...] = (
 def read(survey: StatusInputs, report: SectionReport) -> None:
     """Report the disks on which pack compaction fails, and the pack metrics."""
     disks = survey.facts.chunkds
-    force = ["--force"] * (len(disks) < 3)  # without --force, the command refuses because writes would fail briefly
+    # Without --force, `trilith process restart` refuses because writes would fail briefly.
+    force = ["--force"] * (len(disks) < 3)
     for disk in disks:
         # A failed or read-only disk has a finding of its own.
         if disk.packs and disk.packs.error and disk.state in ("ok", "full"):

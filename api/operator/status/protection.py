@@ -53,7 +53,8 @@ _CROWDING: tuple[MetricDefinition[StatusFacts], ...] = (
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Report which failures the layout survives, and the misplaced chunks and wrong zones that weaken it."""
+    """Report which host, drive and zone failures the cluster's layout survives, and the misplaced chunks and wrong zone
+    settings that weaken this protection."""
     facts, copies, layout = (
         survey.facts,
         survey.config.copies,
@@ -101,7 +102,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     facts.protection = assess_protection(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
-    elif space.converting:  # their chunks count as under-replicated only after the conversion
+    # The chunks of objects that await conversion to a new scheme count as under-replicated only after the conversion.
+    elif space.converting:
         facts.protection.summary.append("objects keep their previous protection until they are converted")
     if len({site.host for site in layout.sites}) >= COPIES and should_grow_to_three_copies(survey.config):
         await _advise_copies(survey, report)
@@ -195,7 +197,8 @@ class ClusterLayout:
 def assess_protection(
     cluster: ClusterLayout, single_copy_buckets: Sequence[str], *, is_spread: bool = True
 ) -> ProtectionFacts:
-    """Compute which failures a layout survives. `is_spread` is false while replicas share a host or a drive."""
+    """Compute which host, drive and zone failures a cluster's layout survives. `is_spread` is false while replicas of a
+    chunk share a host or a drive."""
     hosts = cluster.failure_domains(lambda site: site.host)
     drives = cluster.failure_domains(lambda site: site.drive)
     host_harms, drive_harms = _unsurvivable_losses(cluster, hosts), _unsurvivable_losses(cluster, drives)

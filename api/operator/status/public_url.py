@@ -19,7 +19,7 @@ _DNS_TIMEOUT_S = 1.0
 
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
-    """Report a URL that leads to one host only, or to a host that was removed."""
+    """Report a public URL that resolves to one host only, or to a host that was removed from the cluster."""
     if not (url := survey.config.s3.public_url):
         return
     registry = own_peer_check(survey.config).current_registry()

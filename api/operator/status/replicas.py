@@ -194,8 +194,8 @@ async def _find_under_replicated(survey: StatusInputs, space: SpaceInfo) -> Unde
         sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
-        """Return whether a chunk may be under-replicated. If not, a row that lists too few disks belongs to a new chunk
-        whose last replica is still being written."""
+        """Return whether a chunk may be under-replicated. If the result is false and the chunk's row lists too few
+        disks, the chunk is new and its last replica is still being written."""
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
     suspects = {chunk.row_id: chunk for chunk in reported}

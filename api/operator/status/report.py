@@ -111,7 +111,8 @@ class StatusPollState:
     # Limits the threads that probe each daemon's folder.
     folder_limiters: dict[str, trio.CapacityLimiter] = field(default_factory=dict)
     has_caught_up: bool = False  # whether the cluster has fully recovered since this host started
-    quorum_since_s: float = 0.0  # Unix time of the first poll after an outage; infinite during an outage
+    # Unix time of the first status poll that found a quorum after an outage; infinite during an outage.
+    quorum_since_s: float = 0.0
     # Cache of the buckets that use each scheme, with its expiry time first.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
@@ -189,7 +190,9 @@ class SectionReport:
         self.backlogs: list[BacklogFacts] = []
         self.tables: list[MetricTable] = []
         self.seen: dict[Hashable, float] = {}
-        self.is_timing = False  # whether a duration is being measured, so a later poll may find a problem
+        # Whether this section is measuring how long a condition has lasted, so a later status poll may report it as a
+        # problem.
+        self.is_timing = False
         self._subject = subject
         self._survey = survey
         self._before = before

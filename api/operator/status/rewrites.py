@@ -29,7 +29,8 @@ _SUMS: tuple[MetricDefinition[RewriteFacts], ...] = (
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Report each bucket that has versions to rewrite. A failing conversion is reported as a failing worker instead."""
+    """Report each bucket that has object versions to rewrite. A failing conversion of objects to a new scheme or
+    encryption is reported in the workers section instead."""
     survey.facts.rewrites = rewrites = await survey.read_once(read_rewrites)
     for one in rewrites:
         if one.obstacle or one.failed:

@@ -27,7 +27,8 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     report.add_metrics([_SLICES], stewards, service="name")
     running = [one for one in stewards if one.state == "up"]
     free = SLICES - sum(share.slices.bit_count() for share in shares.values())
-    # Tolerate a hand-over between stewards, which takes seconds.
+    # Report unassigned partitions only if they stay unassigned, because handing them over between stewards takes
+    # seconds.
     if running and free and report.is_failing(*shares.values(), age_s=0.0):
         steward = min(running, key=lambda one: one.slices or 0)
         text = (

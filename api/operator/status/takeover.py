@@ -12,7 +12,8 @@ from cluster.local.takeover import MINIO_NAME, REPORT_FILE, minio_folders, minio
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
-_INSPECTION_TIMEOUT_S = 1.0  # a timeout is ignored: the `folders` section reports a hanging drive
+# If inspecting MinIO's folders times out, nothing is reported here: the `folders` section reports a hanging drive.
+_INSPECTION_TIMEOUT_S = 1.0
 _LOSSES: MetricDefinition[int] = (
     "trilith_takeover_losses",
     "Items of MinIO whose loss was accepted at the takeover.",

@@ -85,5 +85,5 @@ def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: fl
         not is_failing or state.name in _EXTERNAL_SERVICE_WORKERS or state.error.partition(":")[0] in _DRIVE_ERROR_CODES
     ):
         add(severity, text, is_effect=state.error.partition(":")[0] in _DRIVE_ERROR_CODES)
-    else:  # suggest the log: the worker retries automatically, so a restart would only hide the error
+    else:  # suggest reading the log: the worker retries automatically, so a restart would only hide the error
         add(severity, text, "logs", name, "--level", "warning", is_effect=state.name in _DRIVE_DEPENDENT_WORKERS)

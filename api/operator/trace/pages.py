@@ -19,7 +19,7 @@ READERS_MAX = 16
 """The maximum number of concurrent traces in the cluster. Each may receive a copy of every request."""
 
 PAGE_WAIT_S = 2.0
-"""How long a page waits for the reports of all API processes."""
+"""How long a request for a page of a trace waits for all API processes to report their traced requests."""
 
 FIRST_PAGE_WAIT_S = 5.0
 """How long the first page of a trace waits for the reports of all API processes. It is longer than `PAGE_WAIT_S`,
@@ -51,7 +51,8 @@ async def read_trace_page(nodes: Nodes, own_apis: Collection[str], query: Mappin
         if len(watches) >= READERS_MAX:
             text = f"the limit of {READERS_MAX} concurrent traces is reached; stop one, and try again"
             raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)
-        await broadcast(nodes, announcement)  # notify all daemons, because each process polls only a few per second
+        # Announce the trace to all chunk daemons, because each API process polls only a few of them per second.
+        await broadcast(nodes, announcement)
     await exchange(nodes, announcement)
     until, expected = (
         trio.current_time() + (PAGE_WAIT_S if boot else FIRST_PAGE_WAIT_S),

@@ -1,4 +1,5 @@
-"""Sends the finished requests of this process to the readers of traces. Without a reader, it stays idle."""
+"""Sends the finished requests of this API process to the clients of `trilith trace`. While no trace is running, it
+stays idle."""
 
 import os
 import time
@@ -21,7 +22,8 @@ from metaraft.protocol.model import DEFAULT_BUCKET
 REPORT_S = 0.25
 
 BATCH_MAX = 1000
-"""The maximum number of requests in one report to one reader. Additional requests are counted as dropped."""
+"""The maximum number of traced requests in one report to one trace client. Additional requests are counted as
+dropped."""
 
 PATH_BYTES_MAX = 1200
 

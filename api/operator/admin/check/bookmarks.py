@@ -66,15 +66,15 @@ class Bookmarks:
                     self._began_ms = self.continued_ms = stored.began_ms
 
     def load[T](self, name: str, kind: type[T]) -> T | None:
-        """Return the bookmark that the interrupted check saved for the phase `name`, or None."""
+        """Return the progress that the interrupted check saved for the phase `name`, or None."""
         if isinstance(part := self._parts.get(name), msgspec.Raw):
             with suppress(*UNDECODABLE):  # a different release may have written the bookmark
                 return msgspec.msgpack.decode(part, type=kind)
         return None
 
     def update(self, name: str, bookmark: object) -> None:
-        """Set the bookmark of the phase `name`, and save all bookmarks if `SAVE_INTERVAL_S` has passed. Blocks while
-        saving."""
+        """Record the progress of the check's phase `name`, and write the progress of all phases to the file if
+        `SAVE_INTERVAL_S` has passed. Blocks while writing."""
         self._parts[name] = bookmark
         if self._file is not None and time.monotonic() >= self._saved_at + SAVE_INTERVAL_S:
             parts = {name: msgspec.Raw(msgspec.msgpack.encode(part)) for name, part in self._parts.items()}

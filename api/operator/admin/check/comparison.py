@@ -116,7 +116,7 @@ class Report(msgspec.Struct):
 
     @property
     def is_complete(self) -> bool:
-        """Whether everything could be compared."""
+        """Whether the check could compare all of the metadata with the disks."""
         unread = self.read and (self.read.unread or self.read.keys.unchecked)
         return not (self.silent or self.unchecked or unread)
 
@@ -154,7 +154,8 @@ class Comparison:
         self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:LISTED_MAX]
 
     async def run(self, *, repair: bool) -> Self:
-        """Compare everything, and fill in `report`. With `repair`, the report shows what still differs after repair."""
+        """Compare the metadata with the disks, and fill in `report`. With `repair`, the report shows what still differs
+        after the repair."""
         report = self.report
         if self._counters is None:
             report.unchecked.append("reference counts and usage counters, because no metadata snapshot is available")
@@ -194,7 +195,8 @@ class Comparison:
             for chunk_key, fault in self._faults.items()
             if fault.is_under_replicated and fault.good >= fault.required
         }
-        with suppress_refused("LevelTooLow"):  # feature level 1 cannot remove these disks, so the differences remain
+        # At feature level 1, a disk cannot be removed from a chunk's row, so the bad replicas stay in the report.
+        with suppress_refused("LevelTooLow"):
             await check.unlist_surplus_bad_replicas(excess)
         others = {chunk_key: fault for chunk_key, fault in self._faults.items() if chunk_key not in excess}
         self._faults = others | await check.examine_chunks(excess)

@@ -103,7 +103,7 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
         is_lost = found.state == "lost"
         report.missing += is_lost
         report.thin += not is_lost
-        # Skip the costly object lookup: only a lost chunk prevents removing the disk.
+        # Skip the costly lookup of the objects that use this chunk: only a lost chunk prevents removing the disk.
         if without is not None and not is_lost:
             return
         if len(is_missing) < TRACED_CHUNKS_MAX:

@@ -79,7 +79,8 @@ async def find_old_orphans(
             for chunk_id, file in zip(orphans, files, strict=True)
             if file is not None and file.age_s > old_s
         }
-        # Look up each chunk's rows, because older members do not report known chunks.
+        # Look up the chunk's row for each possible replica count, because members of older releases do not report which
+        # chunks the metadata has.
         for copies in range(1, COPIES_MAX + 1) if sizes else ():
             for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)))).chunks:
                 del sizes[chunk_id]

@@ -151,7 +151,8 @@ class ReplicaCheck:
         self.scanned = ScanProgress()
 
     async def read_space(self) -> SpaceInfo:
-        """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
+        """Read the current metadata revision and the registered disks. If no daemon serves a disk, add the disk's node
+        to `silent`, the list of unresponsive daemons."""
         found = await self._admin.read_space()
         self.layout = HardwareLayout.from_registered_disks(found, self._admin.nodes)
         self._names = {disk.disk_id: disk.node for disk in found.disks}
@@ -176,7 +177,8 @@ class ReplicaCheck:
         progress.start("chunks", space.repair.chunks or None if space.repair and self._without is None else None)
         progress.add(scanned.chunks)
         cursors = dict(scanned.cursors)
-        doubled: set[ChunkKey] = set()  # a search by disk returns a stripe once for each of its fragments on that disk
+        # Listing chunks by disk returns an erasure-coded chunk once for each of its fragments on that disk.
+        doubled: set[ChunkKey] = set()
 
         async def scan_waiting_slices(waiting: Iterator[int | None]) -> None:
             for number in waiting:
@@ -200,9 +202,10 @@ class ReplicaCheck:
                 nursery.start_soon(scan_waiting_slices, waiting)
 
     def _filter_to_excluded_disk(self, chunks: Sequence[ListedChunk], doubled: set[ChunkKey]) -> Sequence[ListedChunk]:
-        """Filter a page to the chunks on the excluded disk that no earlier page contained.
+        """Return the chunks of a page that are on the disk being checked for removal (`without`), and that no earlier
+        page contained.
 
-        If the scan excludes no disk, return all chunks.
+        If no such disk is set, return all chunks.
         """
         if (disk_id := self._without) is None:
             return chunks
@@ -255,7 +258,8 @@ class ReplicaCheck:
                 await self._meta.commit(RecordUnderReplicated(self.scanned.revision or before.revision, lacking, lost))
 
     async def run(self, *, repair: bool = False) -> dict[ChunkKey, ChunkFault]:
-        """Scan all chunks, and return the differences that persist. Call `read_space` first."""
+        """Scan all chunks, and return the differences between the metadata and the disks that persist when rechecked.
+        Call `read_space` first."""
         self.scanned = scanned = self._resume_or_start_scan(await self._admin.read_space())
         suspects = scanned.suspects
         failed = {disk_id for disk_id, name in self._names.items() if name in scanned.failed}

@@ -26,7 +26,8 @@ from metaraft.protocol.queries.targets import ListTargets, TargetsFound
 
 
 class PausedWork(msgspec.Struct, frozen=True):
-    """Paused work that will start on resume, for some `buckets` or for the whole cluster.
+    """Background work that is paused after a restore and starts when the cluster is resumed, for some `buckets` or for
+    the whole cluster.
 
     `target` is the external system that the work sends data to, if any.
     """
@@ -43,7 +44,8 @@ class ResumePlan(Plan, frozen=True, kw_only=True):
 
 
 async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
-    """List the paused work. With `checks`, also scan all chunks for objects that have lost their content."""
+    """List the background work that is paused after a restore. With `checks`, also scan all chunks for objects that
+    have lost their content."""
     if not (await admin.read_space()).paused:
         return ResumePlan()
     work = (*await _list_paused_outbound_work(admin), *await _list_paused_internal_work(admin))

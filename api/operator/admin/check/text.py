@@ -167,7 +167,7 @@ def _summary_line(report: Report) -> str:
 
 def describe_objects(report: Report, objects: list[AffectedObject]) -> Iterator[str]:
     """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
-    # A chunk that is still faulty gets another text below.
+    # For a chunk that is still faulty, the description of its fault below replaces this "was corrupt" text.
     repaired = "" if report.silent or report.beyond else ", and is repaired"
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
     wrong |= dict.fromkeys(report.disagreeing, "has inconsistent fragments")

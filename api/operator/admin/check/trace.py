@@ -50,9 +50,10 @@ async def find_referencing_objects(
     unreferenced = {*chunk_keys}
 
     def record_reference(reference: ChunkReferences) -> ChunkReferences | None:
-        """Record a reference, and return it with only the searched chunks, or None if it has none.
+        """Record an object's chunk references. Return them reduced to the chunks being searched for, or None if they
+        include no such chunk.
 
-        One object may have many consecutive references.
+        One object may have many consecutive entries of references.
         """
         nonlocal last, found
         if not (hit := {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & chunk_keys):

@@ -114,9 +114,9 @@ class Verification:
         self.disagreeing: set[ChunkKey] = set()
 
     async def run(self) -> None:
-        """Verify all replicas in the scope.
+        """Verify all replicas in the selected bucket and prefix (`scope`), or in the whole cluster.
 
-        Raises Refused (NoSuchBucket) if the scope's bucket does not exist, and the errors of the metadata client.
+        Raises Refused (NoSuchBucket) if the selected bucket does not exist, and the errors of the metadata client.
         """
         disks = disk_states((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""

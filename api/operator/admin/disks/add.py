@@ -41,5 +41,7 @@ def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> DiskAd
 async def apply_addition(meta: MetaCalls, plan: DiskAdditionPlan) -> None:
     """Register the planned disk in the metadata, and restore it if it was removed earlier."""
     await meta.commit(RegisterDisk(plan.disk))
-    if plan.returns:  # done last, because a repeated plan detects unfinished work by the state "removed"
+    # Restore the disk last, because a retry after an interruption detects unfinished work by the disk's state
+    # "removed".
+    if plan.returns:
         await meta.commit(RemoveDisk(plan.disk.disk_id, restore=True, active=True))

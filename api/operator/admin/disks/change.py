@@ -84,7 +84,8 @@ async def apply_change(admin: Admin, plan: DiskChangePlan, *, force: bool = Fals
     if plan.capacity is not None:
         node = _daemon_for_capacity_change(admin, plan.disk, plan.capacity)
         capacity = min(plan.capacity, sys.maxsize)
-        # Commit first, because the steward applies the capacity in the metadata.
+        # Commit the new capacity before sending it to the chunk daemon, because the steward applies the capacity that
+        # is in the metadata.
         if (await admin.read_space()).level >= Disk.added["capacity"]:
             await admin.meta.commit(ChangeDisk(plan.disk.disk_id, capacity=capacity))
         await node.set_capacity(capacity, deadline=trio.current_time() + SET_CAPACITY_TIMEOUT_S)

@@ -78,7 +78,8 @@ def _disks_after_change(disks: Iterable[Disk], *changed: Disk) -> list[Disk]:
 
 
 async def why_disk_is_needed(admin: Admin, disk: Disk, size: int) -> str | None:
-    """Return the reason why the other disks cannot take over the `size` bytes of `disk`, or None if they can."""
+    """Return the reason why the other disks cannot take over the `size` bytes that `disk` stores, or None if they
+    can."""
     info = await admin.read_space()
     others = {each.disk_id: each.node for each in writable_disks(info.disks, disk.pool)}
     others.pop(disk.disk_id, None)

@@ -81,6 +81,6 @@ def report_outcome(outcome: DiskOutcome, request: DiskRequest, report: Callable[
     """Pass each line of an outcome to `report`, followed by the risk if the request was a dry run."""
     for line in outcome.lines:
         report(line)
-    # The lines of a removal already state its risk.
+    # The output of a disk removal already states the risk, so do not report the risk twice.
     if request.plan and outcome.risk and not isinstance(request, DiskRemoval):
         report(f"at risk: {outcome.risk.reason}")

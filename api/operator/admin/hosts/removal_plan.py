@@ -133,7 +133,7 @@ def _choose_replacement_members(
     found: dict[str, TcpAddress | None] = {}
     for member in members:
         if member.host == host:
-            # Four counted members mean that this member's successor may already vote.
+            # If four members count towards the quorum, the replacement of this member may already be one of them.
             is_surplus = member.joining or counted == _MEMBERS_MIN + 1
             found[member.name] = None if is_surplus or not addresses else addresses.pop(0)
             counted -= not member.joining and found[member.name] is None

@@ -37,7 +37,8 @@ REPORT_S = 10.0
 
 
 type HandOver = Callable[[str, TcpAddress | None], Awaitable[None]]
-"""A function that removes the named member, once its successor at the given address has caught up."""
+"""A function that removes the named metadata member, once its replacement at the given address has caught up with the
+Raft log."""
 
 
 async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberLocation]) -> HostRemovalPlan:
@@ -87,7 +88,7 @@ async def apply_host_removal(
     """
     for disk in plan.disks:
         if not _is_serving(admin, disk):
-            # Fail before anything is changed.
+            # If a disk cannot be removed safely, fail now, before anything is changed.
             (await plan_removal_of_disk(admin, disk)).raise_if_risky(accepted=lose_chunks)
     for disk in plan.disks:
         if disk.state == "active":

@@ -104,7 +104,8 @@ class ZipDownloads:
         reader, plan = self._reader(request, selection), ZipPlan()
 
         async def check(found: _SelectedObject) -> None:
-            # Reads no content, because the response stream is never opened.
+            # This GET only checks that the object is readable. It reads no content, because the response stream is
+            # never opened.
             response = await reader.get_object(found.key)
             if response.status == 200:
                 plan.objects += 1

@@ -45,7 +45,8 @@ from cluster.node_keys.host_keys import reload_config
 CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
 """The response header that informs `mc` that a change needs no restart."""
 
-_STORED_BYTES_MAX = 64 * KIB  # enough for a few hundred sections
+# The limit on the stored `mc admin config` variables; enough for a few hundred configuration sections.
+_STORED_BYTES_MAX = 64 * KIB
 _SERVICE_SWITCH_PATTERN = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
 _FILE_PATH_KEY_PATTERN = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
 _VARIABLE_PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}

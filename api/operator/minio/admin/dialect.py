@@ -163,7 +163,7 @@ class AdminDialect:
             | storage.ROUTES
             | users.ROUTES
             | providers.ROUTES
-            | ldap.ROUTES  # must be last, because it overrides some of the other routes
+            | ldap.ROUTES  # the LDAP routes must be merged last, because they override some of the other routes
         )
 
     async def _dispatch(self, request: Request) -> Response:

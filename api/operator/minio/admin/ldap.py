@@ -78,7 +78,7 @@ async def _ensure_placeholder_entity(admin: AdminRequest, kind: EntityKind, give
     word = api_name_of_kind(kind)
     if not attaches and await admin.find_entity(kind, iam_name_for_external(given)):
         return given
-    # Only administrators may probe the directory.
+    # Only administrators may find out whether a DN exists in the LDAP directory.
     if await admin.find_entity(kind, iam_name_for_external(given)) is None:
         await admin.authorize_for_all(f"Create{word}")
     await admin.parts.iam.meta.require_level(EXTERNAL_USERS_LEVEL, "Attaching a policy to an LDAP DN")

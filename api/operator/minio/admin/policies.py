@@ -50,7 +50,7 @@ def policy_names(found: EntityFound) -> list[str]:
 
 
 async def set_policy_attached(admin: AdminRequest, holder: Entity, policy: ManagedPolicy, *, attached: bool) -> None:
-    """Attach or detach a policy."""
+    """Attach a managed policy to a user or group (`holder`), or detach it."""
     handler, verb = (attach_policy, "Attach") if attached else (detach_policy, "Detach")
     kind = api_name_of_kind(holder.kind)
     given = {f"{kind}Name": holder.name, "PolicyArn": arn_of(policy)}

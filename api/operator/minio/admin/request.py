@@ -130,7 +130,7 @@ class AdminRequest:
         await self.parts.authorizer.administrators.require(action, self.call, self.context)
 
     async def read[A](self, query: Query[A]) -> A:
-        """Run a query, without checking the permissions of the caller."""
+        """Run a metadata query, without checking the permissions of the admin call's sender."""
         return await self.call.read(self.parts.iam.meta, query)
 
     async def find_entity(self, kind: EntityKind, name: str) -> EntityFound | None:

@@ -67,7 +67,7 @@ def _have_variable_files_changed() -> bool:
         if not os.access(file, os.R_OK):
             raise Refused("BadConfig", f"the server cannot reread {file}; restart its service or container instead")
     try:
-        if changed:  # validate first: a failed start would leave the server stopped
+        if changed:  # validate the changed variables before restarting: a failed start would leave the server stopped
             settings_from_variables(variables := MinioVariables(os.environ))
             targets_from_variables(variables)
             refuse_unsupported_protections(variables)

@@ -28,7 +28,8 @@ def settings_from_variables(variables: MinioVariables) -> dict[str, Any]:
 
 def _s3_settings(variables: MinioVariables) -> dict[str, Any]:
     hosts = (_HOST.sub(r"\1", one.lower()) for one in variables.get_list("DOMAIN"))
-    domains = [host for host in hosts if DOMAIN.fullmatch(host)]  # other entries could never match a request's host
+    # Entries that are not valid domain names could never match a request's Host header.
+    domains = [host for host in hosts if DOMAIN.fullmatch(host)]
     return {
         "s3.like_minio": True,
         "s3.region": variables.get_text("SITE_REGION", "REGION", "REGION_NAME"),

@@ -19,8 +19,8 @@ _START_VARIABLE = "TRILITH_SERVER_START"
 
 
 class StartupVariables(msgspec.Struct, frozen=True):
-    """The variables that `trilith server` read at startup. `files` maps each file of variables or options to its
-    version."""
+    """The MinIO environment variables that `trilith server` read at startup. `files` maps each file of variables or
+    options to a value that changes when the file is modified."""
 
     variables: dict[str, str] = {}
     files: dict[str, tuple[int, int] | None] = {}
