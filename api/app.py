@@ -139,7 +139,8 @@ class DataPath:
     ldap: LdapUsers
 
     async def read_revision(self) -> None:
-        """Read the latest metadata revision, which uploads attach to the chunks that they store."""
+        """Read the latest revision of the cluster's metadata. Uploads attach this revision to the chunks that they
+        store."""
         await self.nodes.space.read(since=trio.current_time())
 
 

@@ -104,8 +104,8 @@ class _PassedConnectionListener(Listener):
 
 
 class _MetricsRequest:
-    """A request for the metrics of the entire node. If `due` is set, the next report to the main process includes
-    it."""
+    """An extra API process's request for the combined metrics of all API processes of its node. If `due` is set, the
+    next report to the main process includes this request."""
 
     def __init__(self) -> None:
         self.due, self.answered = trio.Event(), trio.Event()
@@ -142,8 +142,9 @@ class _ExtraProcess:
             with trio.move_on_after(_DISK_WAIT_S):
                 await nodes.wait_for_first_status()
             services.cancel_scope.deadline = math.inf
-            # Wake the tasks that wait for tracing to start: `trilith trace` may already be running, and the first
-            # status of the chunk daemons arrived before any daemon could relay trace records.
+            # Wake the tasks that wait for request tracing to start, because `trilith trace` may already be running. The
+            # first status of the chunk daemons did not wake them, since it arrived before any daemon could relay trace
+            # records.
             nodes.traced.unpark_all()
             services.start_soon(run_idle_tracker, config)
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)

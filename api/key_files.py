@@ -31,7 +31,7 @@ class KeyReloader:
 
     def __init__(self, config: Config, name: str, keyring: Keyring, sealer: Sealer, cursors: Cursors) -> None:
         self._config = config
-        self.name = name  # the name under which this process records the key versions that it has loaded
+        self.name = name  # the name under which this process records which versions of the key files it has loaded
         self._keyring = keyring
         self._sealer = sealer
         self._cursors = cursors
@@ -82,12 +82,14 @@ class KeyReloader:
     async def _record_loaded_versions(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(record_loaded_keys, self._config, self.name, used)
-        except OSError as error:  # the process can still serve, but commands that rotate keys wait for this record
+        # The process can still serve, but key rotation commands wait for the record of loaded key versions.
+        except OSError as error:
             _log.warning("key_versions_not_noted", reason=str(error))
 
 
 def _read_key_files(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
-    found = key_file_versions(config)  # read before the keys, so that the next check finds any later change
+    # Read the file versions before the keys, so that the next check detects any later change.
+    found = key_file_versions(config)
     root = read_credentials(config.path(config.identity.credentials))
     accepted = tuple(one.secret_key for one in read_accepted_secrets(config, time.time()))
     return found, root, accepted, read_cluster_keys(config.path(config.identity.cluster_key)).all

@@ -160,7 +160,7 @@ async def run_api(
         begin_shutdown(stopping, config.timings.shutdown_s)
 
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
-    # Read the addresses now, because a shutdown during startup closes the ports.
+    # Read the listening addresses now, because a shutdown during startup closes the ports.
     scheme = "http" if tls is None else "https"
     object_url, operator_url = (f"{scheme}://{address_of(port)}" for port in (ports.object, ports.operator))
     async with trio.open_nursery() as services:
@@ -199,7 +199,7 @@ async def _wait_for_settings_restart(config: Config, apps: ApiComponents) -> Non
     await wait_until_outdated(config, apps.nodes.workers)
     await wait_for_restart_turn(config, apps.nodes)
     _log.info("stopping", reason="the settings have changed")
-    # A single server keeps its ports open, because no other process accepts its connections.
+    # A standalone server keeps its ports open during the restart, because no other process accepts its connections.
     if os.environ.get(EXTRAS_VARIABLE):
         keep_ports_open()
 

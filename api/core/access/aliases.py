@@ -12,7 +12,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetBucket
 
 _CACHE_MAX = 1024
-"""The maximum number of aliases whose bucket names are cached."""
+"""The maximum number of snapshot aliases whose bucket names are cached."""
 
 _READ_ACTION_PREFIXES = ("s3:Get", "s3:List", READ_SNAPSHOTS)
 

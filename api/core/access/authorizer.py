@@ -337,7 +337,7 @@ class Authorizer:
         (NoSuchBucket), Unavailable.
         """
         if bucket.endswith(ALIAS_SUFFIX):
-            # Checks that the alias still exists, which the cache cannot show.
+            # Check that the snapshot alias still exists, which the cache cannot show.
             await call.read(self._meta, GetBucket(bucket))
             bucket = await self._aliases.bucket_of(bucket, call)
 

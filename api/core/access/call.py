@@ -60,11 +60,11 @@ class Call(msgspec.Struct):
     idempotency: str | None = None
     admitted: dict[str, int] = {}
     rows: dict[str, Bucket] = {}
-    """The rows of the buckets that the call was authorized for, by name."""
+    """The metadata rows of the buckets that the call was authorized for, keyed by bucket name."""
     seen: set[int] = set()
     """The ids of the authorized buckets that a read or commit has confirmed. The other ids only came from a cache."""
     written: dict[str, Bucket] = {}
-    """The bucket rows that the call's writes were prepared for, by bucket name."""
+    """The metadata rows of the buckets that the call's writes were prepared for, keyed by bucket name."""
     owners: dict[str, str] = {}
     acl_owner: str = ""
     """The owner of the new object if the request specifies an ACL for it. It overrides `owners`."""
@@ -72,7 +72,7 @@ class Call(msgspec.Struct):
     notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = {}
-    """The bucket tags that the call's authorization decisions have read, by bucket name."""
+    """The bucket tags that the call's authorization decisions have read, keyed by bucket name."""
     context: Context = msgspec.field(default_factory=Context)
     """The request context of the call's last authorization decision. Authorization decisions about named encryption
     keys (KMS) reuse it."""
@@ -83,7 +83,7 @@ class Call(msgspec.Struct):
     post: bool = False
     """Whether the request is an upload by a browser form."""
     copy: bool = False
-    """Whether the request is a copy that stores its bytes again."""
+    """Whether the request is an object copy that stores the object's bytes again."""
     replica: VersionOrigin | None = None
     """The origin of the version that the call writes, if the request comes from another cluster's replication."""
     original: OriginalAttributes | None = None

@@ -43,6 +43,6 @@ def with_key_arn(facts: _Facts, arn_of: Callable[[str], str]) -> _Facts:
     """Return the condition keys with the KMS key id replaced by the key's ARN, regardless of how the request spelled
     the id."""
     if isinstance(key_id := facts.get(_KEY_ID), str):
-        with suppress(Refused):  # the handler refuses an invalid id
+        with suppress(Refused):  # the request's handler refuses an invalid KMS key id
             return facts | {_KEY_ID: arn_of(key_id)}
     return facts

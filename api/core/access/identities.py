@@ -33,7 +33,7 @@ from metaraft.protocol.queries.buckets import BucketAccessFound
 
 DEFAULT_BLOCK = PublicAccessBlock()
 NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)
-"""The public access block of a bucket whose owner has deleted the block."""
+"""The S3 Block Public Access setting of a bucket whose owner has deleted that setting."""
 
 REMOVED_SETTING = b"\xc0"
 """The stored value (msgpack nil) of an ownership setting or public access block that was removed. This differs from a

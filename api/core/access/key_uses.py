@@ -19,8 +19,8 @@ from metaraft.protocol.iam.model import KeyUse
 
 REPORT_INTERVAL_S = 60.0
 KEYS_MAX = 1000
-"""The maximum number of access keys in one report, which is the limit of the command. Other keys wait for the next
-report."""
+"""The maximum number of access keys in one report of key uses, which is the limit of the metadata command. Other keys
+wait for the next report."""
 
 _WAITING_MAX = 10 * KEYS_MAX
 _REGION_CHARACTERS_MAX = 64

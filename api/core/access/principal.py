@@ -20,7 +20,7 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.iam.rates import Rates
 
 type ConditionValues = Mapping[str, str | tuple[str, ...]]
-"""The values of a request's condition keys, by lower-case key."""
+"""The values of a request's condition keys, keyed by lower-case name."""
 
 _CONDITION_KEY_BY_HEADER = {
     "user-agent": "aws:useragent",
@@ -73,7 +73,7 @@ class Principal:
     def add_to_log_fields(self, log_fields: RequestLogFields) -> None:
         """Record the caller's name, account and access key in the request's log fields."""
         log_fields.user, log_fields.account = self.display_name, self.name
-        # For root or a session, keep the key that authentication recorded.
+        # For root or a session, keep the access key that was recorded in the log fields during authentication.
         log_fields.access_key = self.access_key or log_fields.access_key
 
 
@@ -122,7 +122,8 @@ def common_condition_keys(request: Request, now: float) -> dict[str, str | tuple
         facts["s3:tlsversion"] = request.tls_version
     facts |= {key: request.headers[name] for name, key in _CONDITION_KEY_BY_HEADER.items() if name in request.headers}
     if request.method not in ("GET", "HEAD") and facts.get("s3:if-none-match") != "*":
-        # S3 accepts only `*`, so policies test for this key's presence to prevent overwrites.
+        # S3 accepts only `If-None-Match: *` on a write, so policies test for the presence of this condition key to
+        # prevent overwrites.
         facts.pop("s3:if-none-match", None)
     return facts
 

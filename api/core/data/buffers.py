@@ -143,7 +143,7 @@ class _BufferKind:
         self.lent = 0
         self.spare: list[mmap.mmap] = []
         self.unused = 0  # the number of mappings at the start of `spare` that were unused since the last trim
-        self.held: dict[str, int] = {}  # bytes by caller
+        self.held: dict[str, int] = {}  # lent bytes, keyed by caller
         self.waiting = waiting
 
     def pop_unused_mapping(self) -> mmap.mmap:
@@ -174,7 +174,7 @@ class BufferPool:
             raise Refused("BadConfig", text)
         self._wait_s = wait_s
         self.bytes_max = total
-        self._held: dict[str, int] = {}  # bytes by caller
+        self._held: dict[str, int] = {}  # lent bytes, keyed by caller
         self._first = _BufferKind(SMALL_BYTES, _Queue(self._held))
         self._small = _BufferKind(SMALL_BYTES, _Queue(self._held))
         self._piece = _BufferKind(PIECE_BYTES, _Queue(self._held))
@@ -256,7 +256,7 @@ class BufferPool:
             unused += kind.spare[: kind.unused]
             del kind.spare[: kind.unused]
             kind.unused = len(kind.spare)
-        if unused:  # in a thread, because this may free the whole pool page by page
+        if unused:  # unmap in a thread, because this may free the whole pool page by page
             await trio.to_thread.run_sync(unused.clear)
 
     def _kind_for_size(self, size: int) -> _BufferKind:

@@ -31,7 +31,8 @@ async def find_chunks_by_id(meta: MetaCalls, ids: Sequence[bytes]) -> list[Liste
     found: dict[ChunkKey, ListedChunk] = {}
     while ids:
         if (page := await meta.read_or_default(FindChunks(tuple(ids)), None)) is None:
-            # A member of an earlier release only has replicated schemes.
+            # A metadata member that runs an earlier release supports only replicated storage schemes, not erasure
+            # coding.
             schemes = map(Replicated, range(1, COPIES_MAX + 1))
             return [*found.values()] + [
                 chunk for scheme in schemes for chunk in await read_chunk_rows(meta, scheme, ids)

@@ -136,7 +136,7 @@ class ChunkUpload(abc.ABC):
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
-        # None for a small file's call, which cannot be cancelled.
+        # The value is None for the put of a small replica or fragment, which cannot be cancelled.
         self._running: dict[DiskPut, trio.CancelScope | Call | None] = {}
         self._errors: list[str] = []
         self._full: list[bytes] = []
@@ -238,7 +238,7 @@ class ChunkUpload(abc.ABC):
     def _to_stored_chunk(self) -> StoredChunk:
         """Return the chunk and its acknowledgements in the form that a commit needs."""
 
-    # ---- transfers
+    # ---- transfers of replicas and fragments to disks
 
     def _acks_for_file(self, number: int) -> tuple[Ack, ...]:
         return tuple(Ack(put.disk_id, seen) for put, seen in self.acks.items() if put.number == number)
@@ -326,7 +326,8 @@ class ChunkUpload(abc.ABC):
     def _start_put(self, node: ChunkClient, put: DiskPut) -> None:
         assert self._chunk is not None
         new, began = self._file_for_put(self._chunk, put), trio.current_time()
-        # Keeps the context variables, so that a retry on another disk is charged to the same caller.
+        # Copy the context variables, so that the work of a retry on another disk counts towards the same caller's
+        # share.
         run = copy_context().run
         call = node.maybe_put_nowait(
             new,
@@ -356,7 +357,8 @@ class ChunkUpload(abc.ABC):
                     new = self._file_for_put(self._chunk, put)._replace(file=None)
                     self._start_put_task(node, new, put, began, inf if self._usable else call.deadline)
                     return
-                self._chunk.buffer.prevent_reuse()  # the daemon may still read the shared memory
+                # The chunk daemon may still be reading this buffer through shared memory.
+                self._chunk.buffer.prevent_reuse()
                 # If no usable disks remain, DeadlineExceeded only means that `_cancel_transfers_at` cancelled the call.
                 failed = bool(self._usable) or error.code != "DeadlineExceeded"
             if failed:
@@ -390,7 +392,8 @@ class ChunkUpload(abc.ABC):
         finally:
             if not acked and node.on_this_host and new.file is not None:
                 assert self._chunk is not None, "the chunk's buffer was released while a put task was still running"
-                self._chunk.buffer.prevent_reuse()  # the daemon may still read the shared memory
+                # The chunk daemon may still be reading this buffer through shared memory.
+                self._chunk.buffer.prevent_reuse()
             self._on_put_finished(node, put, began, acked=acked, failed=failed)
 
     def _on_put_finished(self, node: ChunkClient, put: DiskPut, began: float, *, acked: bool, failed: bool) -> None:

@@ -61,7 +61,7 @@ class DirectDownload:
             return self._piece
         if self._at == self._stop:
             raise StopAsyncIteration
-        # Yield explicitly, because neither the page cache nor a fast client blocks this task.
+        # Yield to the event loop explicitly, because neither the page cache nor a fast client blocks this task.
         await trio.lowlevel.checkpoint()
         if (self._loan.has_waiters and trio.current_time() >= self._turn_until) or not (
             piece := next(self._more, None)

@@ -27,8 +27,8 @@ _SAVINGS_DIVISOR = 8
 """A chunk is stored compressed only if compression saves at least 1/N of its size, where N is this value."""
 
 SAMPLED_BYTES_MIN = 2 * _SAVINGS_DIVISOR * FRAME_BYTES
-"""The smallest chunk that is sampled before it is compressed. For a smaller chunk, `may_shrink` takes as long as
-`compress`."""
+"""The smallest chunk for which a sample is tested for compressibility before the entire chunk is compressed. For a
+smaller chunk, `may_shrink` takes as long as `compress`."""
 
 
 def may_shrink(content: memoryview) -> bool:
@@ -131,7 +131,7 @@ def _split_into_frames(content: memoryview) -> list[memoryview]:
 def _decompress(decompressor: "zstandard.ZstdDecompressor", stored: bytes, size: int) -> bytes:
     try:
         header = zstandard.get_frame_parameters(stored)
-        # Check first, because zstd allocates the size that the header claims.
+        # Check the frame's header before decompressing, because zstd allocates the size that the header claims.
         if header.content_size != size or not header.has_checksum:
             raise _bad_frame_error(f"the frame's header does not declare {size} bytes and a checksum")
         return decompressor.decompress(stored, allow_extra_data=False)

@@ -53,6 +53,7 @@ class DeletionGuard:
                     if was_allowed and not self._is_allowed:
                         _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
                     now = trio.current_time()
-                    # Reuse a slow result for longer, because an unresponsive member costs a full timeout.
+                    # If fetching the members' statuses was slow, reuse them for longer, because an unresponsive member
+                    # costs a full timeout.
                     self._valid_until = now + max(_STATUS_CACHE_S, 4 * (now - began))
         return await node.delete(ids, horizon, deadline=deadline) if self._is_allowed else [False] * len(ids)

@@ -127,8 +127,8 @@ class UnderReplicationReporter:
                         ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s
                     )
                     zones.add(zone)
-                    # Refresh the status, or this process would not see the daemon's lost-report flag until its next
-                    # poll.
+                    # Refresh the daemon's status now. Otherwise this process would not see the daemon's flag for lost
+                    # under-replication reports until its next poll.
                     if dropped:
                         await self._nodes.read_status(node)
         return bool(zones)

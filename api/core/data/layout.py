@@ -102,7 +102,7 @@ class HardwareLayout:
             node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
             drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
             host = (routable_host_of(node.address) if node else "") or host_of_disk(disk)
-            # The disk has been missing since a restore, so its host is unknown.
+            # The disk has been missing since the cluster was restored from a backup, so its host is unknown.
             if has_hosts and node is None and not disk.address:
                 host = disk.zone
             sites.append(DiskLocation(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))

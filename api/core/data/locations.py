@@ -89,7 +89,8 @@ class ChunkLocator:
         holders = await self._query_holders(segment.scheme, chunk_ids)
         if holders:
             return holders[segment.chunk_id]
-        with suppress(Refused):  # a member of an earlier release without erasure coding refuses this query
+        # A metadata member that runs an earlier release without erasure coding refuses this query.
+        with suppress(Refused):
             if stripes := (await self._run_query(GetStripes(chunk_ids))).stripes:
                 return max(stripes, key=lambda stripe: stripe.count)
         raise object_gone_error()

@@ -137,7 +137,7 @@ class Nodes:
         self._timings = config.timings
         self.space = SpaceView(meta, config)
         self.deletion_guard = DeletionGuard()
-        # This process's worker states, which are sent with each poll.
+        # The states of this process's background workers, which are sent with each poll of a chunk daemon.
         self.workers = WorkerStates(settings_checked_at=-math.inf)
         # Ids of under-replicated chunks that no daemon has been notified of yet.
         self.queued_reports: dict[bytes, None] = {}
@@ -150,12 +150,13 @@ class Nodes:
             partial(LatencyEstimate, config.limits.chunk_connections_max)
         )
         self.first_piece_s: dict[bytes, float] = {}
-        """By disk id, how long the most recent read from that disk waited for its first piece."""
+        """How long the most recent read from each disk waited for its first piece, keyed by disk id."""
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
         self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
-        # By daemon name: the time of its last actual response, if polls of that daemon were skipped since then.
+        # The time of each daemon's last actual response, keyed by daemon name. Only daemons whose polls were skipped
+        # since that response are included.
         self._skipped_since: dict[str, float] = {}
         self._polls_s = defaultdict[str, deque[float]](lambda: deque([0.0], _POLL_DURATIONS_KEPT))
         self._status: dict[bytes, NodeStatus] = {}

@@ -27,8 +27,8 @@ from metaraft.protocol.model import ErasureCoded, Scheme, SpaceInfo, scheme_for_
 _log = get_logger("writer")
 
 RENEWALS_WHEN_FULL = 4
-"""How many times the garbage collection protection of uncommitted chunks is renewed within `timings.horizon_full_s`
-while a disk is nearly full.
+"""How many times an upload renews its uncommitted chunks' protection from garbage collection within
+`timings.horizon_full_s` while a disk is nearly full.
 
 This is enough even if a put took all of `timings.request_deadline_s` and one renewal fails.
 """
@@ -143,7 +143,7 @@ class PendingChunks:
             chunk.abandon(is_refused=is_refused)
 
     async def keep_protected_from_gc(self) -> None:
-        """Renew the chunks periodically, so that they are not garbage collected before the commit.
+        """Periodically renew the chunks' protection from garbage collection until the upload is committed.
 
         A failure is only logged, because the commit detects a chunk that was renewed too late.
         """
@@ -183,8 +183,8 @@ class PendingChunks:
         return self._info
 
     async def _renew(self) -> tuple[SpaceInfo, set[_StoredFile]]:
-        """Renew all replicas and fragments. Return the `SpaceInfo` whose revision was used, and the files that were
-        renewed."""
+        """Renew the garbage collection protection of all replicas and fragments. Return the `SpaceInfo` whose metadata
+        revision was used, and the files that were renewed."""
         info = await self._read_space(since=trio.current_time())
         files_of: dict[bytes, list[_StoredFile]] = {}
         for chunk in self._chunks.values():

@@ -28,13 +28,14 @@ _CONCURRENT_OBJECTS = 32
 """The number of objects that are checked concurrently."""
 
 _LOOKUP_SHARE = 0.75
-"""The fraction of a call's time limit after which a responding daemon is assumed to have its files, without a lookup.
+"""The fraction of the readability check's time limit after which a responding chunk daemon is assumed to have its
+replicas and fragments, without a lookup.
 
-Otherwise every call would fail for an object with very many chunks.
+Otherwise every check would fail for an object with very many chunks.
 """
 
 _BEGIN_SHARE = 0.2
-"""The fraction of a call's time limit after which the readability check starts on no more objects."""
+"""The fraction of the readability check's time limit after which the check starts on no more objects."""
 
 type _FileOnDisk = tuple[bytes, bytes]
 """A replica or fragment on a disk: the disk's id and the file's id."""
@@ -90,7 +91,8 @@ class ReadabilityChecker:
         lost: set[ChunkKey] = set()
         for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             chunks = await read_chunk_rows(meta, scheme, chunk_ids)
-            # The bucket is being converted to another scheme.
+            # Chunks that are not found under their recorded storage scheme belong to a bucket that is being converted
+            # to another scheme.
             if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
                 chunks += await find_chunks_by_id(meta, [*moved])
             for choose in (_files_needed_for_read, _all_files):

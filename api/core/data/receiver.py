@@ -146,7 +146,7 @@ class BodyReceiver:
         self._announced = size
         if size is not None and size <= self._inline_max:
             return await self._receive(body, size)
-        # No cancel scope: aborting such a small body early would save little.
+        # A small body gets no cancel scope, because aborting its upload early would save little.
         if size is not None and size <= _SMALL_BODY_BYTES_MAX:
             await self._prepare_for_chunks()
             return await self._receive(body, size)
@@ -210,7 +210,7 @@ class BodyReceiver:
                 await self._cut_chunk(self._buffer)()
             while self._storing:
                 await self._progress.park()
-            if self._failure is not None:  # this task may have woken up before the failure cancelled it
+            if self._failure is not None:  # this task may have woken up before a background task's failure cancelled it
                 raise self._failure
         else:
             self._digester.update(inline)
@@ -366,7 +366,8 @@ class BodyReceiver:
                 await self._progress.park()
                 continue
             if self._scope is None and not self._shared.digesting.available_tokens:
-                # Waiting for a thread would leave this core idle while the threads are the bottleneck.
+                # Digest on the event loop, because waiting for a thread would leave this core idle while the digest
+                # threads are the bottleneck.
                 self._digest_on_event_loop()
                 return
             self._is_digesting = True

@@ -15,7 +15,8 @@ from chunkd.protocol.messages import RelayPage, RelayRequest
 from cluster.errors import TrilithError, Unavailable
 
 WAIT_S = 2.0
-"""The timeout for a relay call. The daemon answers it from memory."""
+"""The timeout for a call to the chunk daemon that relays messages between API processes. The daemon answers the call
+from memory."""
 
 
 async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:

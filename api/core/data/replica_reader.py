@@ -188,7 +188,7 @@ class ReplicaReader:
         return True
 
     def _daemons_in_read_order(self) -> list[ChunkClient]:
-        if len(self._holders) == 1:  # the usual case for a fragment
+        if len(self._holders) == 1:  # a single disk is the usual case for an erasure-coded fragment
             return self._nodes.read_candidates(self._holders)
         preferred = self._nodes.disk_caching_chunk(self._chunk_id, self._chunk_bytes, self._holders)
         return self._nodes.read_candidates(self._holders, preferred)

@@ -23,11 +23,12 @@ _PARTS_MAX = 256
 """The maximum number of parts in one query. The metadata returns no more than this in one response."""
 
 _SEGMENTS_AHEAD_MAX = 2048
-"""The number of segments that are looked up ahead of a read. They cover 16 GiB if the chunks are full, and use about 1
-MiB of memory."""
+"""The number of chunk segments (byte ranges of chunks) that are looked up ahead of a read. They cover 16 GiB if the
+chunks are full, and use about 1 MiB of memory."""
 
 _ENTRY_BYTES = 512
-"""The memory used by one chunk's entry with its disks (measured). The number and size of a part use half as much."""
+"""The memory that a read uses to record one chunk and its disks (measured). Recording the number and size of a part
+uses half as much."""
 
 type ReadParts = Callable[[GetParts], Awaitable[PartsFound]]
 

@@ -26,7 +26,7 @@ The remaining time lets an error reach the client before the deadline.
 """
 
 PAUSE_POLL_S = 1.0
-"""How often paused work checks whether the cluster has been resumed."""
+"""How often background work that is paused with the cluster checks whether the cluster has been resumed."""
 
 
 def disks_in_use(info: SpaceInfo) -> list[Disk]:

@@ -89,7 +89,7 @@ class StripeReader:
         """Pass one piece of prefetched data to the sink. The piece is copied, because the sink may modify it and keep
         it for a long time."""
         piece = (await self._next_buffer())[: len(fetched)]
-        # The prefetch was dropped because the client paused meanwhile.
+        # The prefetch of this stripe was dropped because the client paused its download meanwhile.
         if self._ahead.prefetch_for(self._segment) is None:
             await sink.ready()  # wait for the sink, because the next piece uses the other buffer
             return

@@ -18,7 +18,8 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.queries.stripes import ListedStripe
 
 _CONGESTED_SHARE = 1 / 8
-"""The fraction of `timings.slow_replica_s` that a piece may take before its disk counts as congested."""
+"""The fraction of `timings.slow_replica_s` that reading one piece of a fragment may take before the fragment's disk
+counts as congested."""
 
 
 class DecodingWindow:

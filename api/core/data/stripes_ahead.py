@@ -32,7 +32,7 @@ STRIPES_MAX = 3
 one stripe less."""
 
 type FragmentRanges = dict[int, tuple[int, int]]
-"""The block-aligned byte range (start, stop) to fetch from each data fragment, by fragment index."""
+"""The block-aligned byte range (start, stop) to fetch from each data fragment, keyed by fragment index."""
 
 
 class Prefetch:
@@ -83,7 +83,8 @@ class Prefetch:
             for index, (start, stop) in self.ranges.items():
                 nursery.start_soon(self._read_fragment, index, free[: stop - start])
                 free = free[stop - start :]
-            with suppress(Corrupt):  # the reader repeats a failed check, and raises the error itself
+            # The stripe reader repeats a failed check of a fragment's id, and raises the error itself.
+            with suppress(Corrupt):
                 for index in self.ranges:
                     await self.sources.check_fragment_id(index)
 
@@ -94,7 +95,8 @@ class Prefetch:
 
 
 class StripePrefetcher:
-    """Manages the stripe prefetches of one read, by segment. The owner must call `close_all` when the read finishes."""
+    """Manages the stripe prefetches of one read, keyed by chunk segment. The owner must call `close_all` when the read
+    finishes."""
 
     def __init__(
         self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], StripeFragmentReader]
@@ -120,7 +122,8 @@ class StripePrefetcher:
             if not all(map(sources.is_likely_readable, ranges)) or any(map(sources.seems_congested, ranges)):
                 return
             if number == 0:
-                # The reader streams this fragment itself, so its first byte does not wait for others.
+                # The stripe reader streams the first fragment itself, so that the first byte does not wait for the
+                # other fragments.
                 del ranges[min(ranges)]
             ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index, one[0])}
             if size := sum(stop - start for start, stop in ranges.values()):

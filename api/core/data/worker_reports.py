@@ -80,7 +80,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
             elif report.process not in found:
                 found[report.process] = decode_workers(report.workers, now - report.age_s)
     epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
-    # Skip stewards with an older epoch: they have been replaced, but have not noticed yet.
+    # Skip stewards with an older lease epoch: they have been replaced, but have not noticed yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
     limited = tuple(sorted({each for one in found.values() for each in one.limited}))
     phases = {name: one.phase for name, one in found.items()}

@@ -55,7 +55,8 @@ _FINISH_SHARE = 0.05
 """The fraction of `timings.shutdown_s` that each of the four waits in `Writer.finish` may take."""
 
 _UPLOAD_CHECK_S = 0.5
-"""How often running uploads are checked for chunks to renew and for buffers that they have held too long."""
+"""How often running uploads are checked for chunks whose protection from garbage collection must be renewed, and for
+buffers that they have held too long."""
 
 
 class StoredBody:
@@ -153,7 +154,7 @@ class Writer:
                 self._nodes,
                 self._buffers,
                 self._config,
-                # Limited by memory, because compression copies a chunk.
+                # The number of threads is limited by the memory budget, because compression copies a chunk.
                 trio.CapacityLimiter(memory_budget.scaled_count(8 * CHUNK_BYTES, cores)),
                 trio.CapacityLimiter(cores - 1),
                 nursery,

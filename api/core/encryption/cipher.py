@@ -100,7 +100,7 @@ class PartSecret(NamedTuple):
 
     @property
     def checksums(self) -> Mapping[str, bytes]:
-        """The checksum values by algorithm. They are parsed on demand, because few reads need them."""
+        """The part's checksum values, keyed by algorithm. They are parsed on demand, because few reads need them."""
         return parse_pairs(self.checksum_pairs)
 
 
@@ -245,7 +245,8 @@ def has_hidden_checksums(checksums: Checksums) -> bool:
 
 
 def checksum_values(checksums: Checksums) -> dict[str, bytes]:
-    """Return the checksum values by algorithm, in the form in which they are encrypted together with a part's key."""
+    """Return the checksum values keyed by algorithm, in the form in which they are encrypted together with a part's
+    key."""
     return {algorithm: checksum.value for algorithm, checksum in checksums.items()}
 
 

@@ -37,7 +37,7 @@ ALGORITHMS: dict[EncryptionMode, str] = {"s3": "AES256", "kms": "aws:kms"}
 
 CONTEXT_BYTES_MAX = 2 * KIB
 """The maximum size of an encryption context as JSON. It equals the limit for user metadata, which is stored in the same
-row."""
+metadata row as the context."""
 
 _KEY_BYTES = 32
 _KEY_IN_TEXT = re.compile(r'(-customer-key(?:-md5)?(?:[:=]|"[,:] "))[^\n&"]*', re.IGNORECASE)

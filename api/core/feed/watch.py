@@ -14,10 +14,10 @@ PAUSE_S = 0.02
 """The minimum time between two queries for feed changes, so that a busy feed is read in batches."""
 
 SUBSCRIPTIONS = 0
-"""A pseudo bucket id for waiting until any subscription is added, changed or removed."""
+"""A pseudo bucket id for waiting until any subscription to a change feed is added, changed or removed."""
 
 ANY_FEED = -1
-"""A pseudo bucket id for waiting until any feed changes."""
+"""A pseudo bucket id for waiting until the change feed of any bucket changes."""
 
 _RETRY_S = 0.2
 
@@ -34,7 +34,7 @@ class FeedWatch:
         self._read_s = read_s
         self._revision = 0
         self._floor = 0  # any feed may have changed up to this revision
-        # By bucket id: the revision after which its feed is unchanged, as of `_revision`.
+        # The revision after which each bucket's feed is unchanged, as of `_revision`, keyed by bucket id.
         self._changed: dict[int, int] = {}
         self._waiting: dict[trio.Event, int] = {}
         self._is_querying = False

@@ -21,11 +21,12 @@ from cluster.backoff import Backoff
 from metaraft.protocol.feed import Change
 
 CHANGES_MAX = 10_000
-"""The number of unfinished changes at which the follower stops reading more. They use about 6 MB with keys of 100
-bytes."""
+"""The number of undelivered changes at which the follower of a change feed stops reading more. They use about 6 MB with
+object keys of 100 bytes."""
 
 READY_MAX = 500
-"""The number of keys waiting for their first delivery attempt at which the follower stops reading more changes."""
+"""The number of object keys waiting for their first delivery attempt at which the follower of a change feed stops
+reading more changes."""
 
 DOWN_AFTER_FAILURES = 8
 
@@ -47,13 +48,13 @@ class DeliveryWindow:
         self._parallel = parallel
         self._skipped = cursor  # changes up to this revision are skipped
         self._last: Change | None = None
-        # The sequence number of each unfinished change, by revision.
+        # The sequence number of each unfinished change, keyed by the change's revision.
         self._unfinished: OrderedDict[int, int] = OrderedDict()
         self._keys: dict[str, deque[Change]] = {}  # each key is in exactly one of `_ready`, `_retries` and `_running`
         self._ready: deque[str] = deque()
         self._retries: list[tuple[float, str]] = []  # a heap, ordered by the time of the next attempt
         self._running: set[str] = set()
-        self._failures: dict[str, int] = {}  # by key, how often its oldest unfinished change has failed
+        self._failures: dict[str, int] = {}  # how often the oldest unfinished change of each object key has failed
         self._retrying = 0
         self._consecutive_failures = 0
         self._probe_at = 0.0
@@ -74,7 +75,7 @@ class DeliveryWindow:
 
     @property
     def failing(self) -> int:
-        """The number of keys whose latest attempt has failed."""
+        """The number of object keys whose latest delivery attempt has failed."""
         return len(self._failures)
 
     @property

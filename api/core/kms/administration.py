@@ -175,7 +175,7 @@ class KeyAdministration:
             if credentials.needs_login and (body.secret or body.kubernetes_role):
                 await client.log_in()
             sample = await client.probe(vault, may_create=shared_state is None)
-        # Convert to Refused, so that the client does not retry with a wrong token.
+        # Convert the error to Refused, so that the client does not retry with a wrong Vault token.
         except (Unavailable, Refused) as error:
             if error.code == "InvalidArgument":
                 raise

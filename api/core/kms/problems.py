@@ -47,7 +47,8 @@ _RESTORE_KEY_ADVICE = (
 
 @dataclass(slots=True)
 class KeyStates:
-    """The health of the enabled named keys, by name: why a key does not work, and when its Vault credentials expire."""
+    """The health of the enabled named keys, keyed by name: why a key does not work, and when its Vault credentials
+    expire."""
 
     problems: dict[str, str] = field(default_factory=dict)
     expiries: dict[str, Expiry] = field(default_factory=dict)

@@ -68,7 +68,7 @@ class KeyService:
         which suits the steward."""
         self.sealer = sealer
         self.undecryptable_keys: dict[str, WrappedKey] = {}
-        """The most recent object key that Vault refused to decrypt, by the id of its named key."""
+        """The most recent object key that Vault refused to decrypt, keyed by the id of the named key that wraps it."""
         self._meta = meta
         self._keyring = keyring
         self._root = "" if keyring is None else keyring.root

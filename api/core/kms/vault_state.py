@@ -63,7 +63,7 @@ async def cluster_login_lock(
     finally:
         if key is not None:
             until_ms = client.state_time_ms + 1000 * PAUSE_AFTER_REFUSAL_S if refusal else 0
-            # If the release fails, the lock expires automatically.
+            # If releasing the login lock fails, the lock expires automatically.
             with trio.move_on_after(_RELEASE_S, shield=True), suppress(TrilithError):
                 await _store_shared_state(
                     meta, sealer, key, VaultSharedState(read_shared_state(sealer, key).samples, until_ms, refusal)
@@ -82,7 +82,7 @@ async def _acquire_login_lock(
             return None
         key, shared_state = max(same, key=lambda pair: pair[1].no_login_until_ms)
         now_ms = meta.client.state_time_ms
-        # Vault counts refused logins per role, so check all keys of the role.
+        # Vault counts refused logins per AppRole, so check all named keys that use the same AppRole.
         if shared_state.refusal and any(one.notes.no_login_until_ms > now_ms for _, one in of_role):
             raise Unavailable("VaultUnavailable", shared_state.refusal)
         if shared_state.no_login_until_ms <= now_ms:

@@ -13,7 +13,8 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 DOCUMENTS_BYTES_MAX = 64 * MIB
-"""The limit on the total size of the documents that a process is reading. It allows 8 documents of the maximum size."""
+"""The limit on the total size of the XML and JSON request bodies that a process is reading into memory. It allows 8
+bodies of the maximum size."""
 
 _BYTES_MIN = 9 * MIB
 """The lower bound of the memory limit for XML and JSON request bodies. It is chosen so that the fraction available to
@@ -21,15 +22,15 @@ one caller still fits the largest allowed body."""
 
 
 class DocumentMemory:
-    """Provides buffers for request documents, and limits their total size to `bytes_max` bytes, or less under a small
-    memory budget."""
+    """Provides buffers for XML and JSON request bodies, and limits their total size to `bytes_max` bytes, or less under
+    a small memory budget."""
 
     def __init__(self, bytes_max: int, small_bytes: int = 0) -> None:
         """Set the memory limit to `bytes_max`. A request body of up to `small_bytes` is never refused."""
         self._small_bytes = small_bytes
         self._configured_bytes_max = bytes_max
         self._bytes = 0
-        self._bytes_by_caller: dict[str, int] = {}  # bytes by caller
+        self._bytes_by_caller: dict[str, int] = {}  # buffered bytes, keyed by caller
 
     @property
     def bytes_max(self) -> int:

@@ -21,8 +21,8 @@ from metaraft.protocol.iam.rates import Rates
 BURST_S = 1.0
 
 BACKLOG_S_MAX = 10.0
-"""The longest backlog of a bandwidth limit. A new transfer is refused if other transfers are already delayed for this
-long. Clients time out after about a minute."""
+"""The longest delay that transfers may accumulate under a bandwidth limit. A new transfer is refused if other transfers
+are already delayed for this long. Clients time out after about a minute."""
 
 REPORT_S = 0.25
 
@@ -117,7 +117,8 @@ class RateLimiter:
         while True:
             await self._in_use.wait()
             await trio.sleep(REPORT_S)
-            # While the exchange fails, this process counts only its own requests.
+            # While usage reports cannot be exchanged with other API processes, this process counts only its own
+            # requests.
             with suppress(TrilithError, *UNDECODABLE):
                 for report in await exchange(self._encode_usage_report()):
                     for kind, name, requests, size in _decode(report):

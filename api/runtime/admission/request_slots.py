@@ -28,8 +28,8 @@ from cluster.memory import memory_budget
 from metaraft.protocol.iam.rates import Rates
 
 WAIT_S = 5.0
-"""How long a request to the object port waits for a slot while the queue makes no progress. The timeout for memory is
-the same."""
+"""How long a request to the object port waits for one of the limited slots for concurrent requests while the queue
+makes no progress. The timeout for waiting for memory is the same."""
 
 LOOK_UP_WAIT_S = 1.0
 """How long a request waits for a free slot among the limited number of concurrent credential lookups."""
@@ -43,14 +43,14 @@ UNTHROTTLED_BYTES = 64 * KIB
 event loop's time among callers."""
 
 LARGE_DOCUMENT_BYTES = 16 * KIB
-"""The size above which a request that keeps a document in memory must call `acquire_large_document_slot`."""
+"""The size above which a request that keeps an XML or JSON body in memory must call `acquire_large_document_slot`."""
 
 LARGE_DOCUMENT_WAIT_S = 20.0
 """How long a request waits for one of the limited slots for holding a large XML or JSON body, or a listing, in
 memory."""
 
 _CALLERS_MAX = 4096
-"""The number of tracked callers at which the time-sharing state of idle callers is discarded."""
+"""The number of tracked callers at which the state for sharing the event loop's time is discarded for idle callers."""
 
 
 class AuthenticatedCaller(Protocol):
@@ -98,7 +98,8 @@ class RequestSlots:
         self._turns: dict[str, CallerTimeShare] = {}
 
     def time_share_of(self, caller: str) -> CallerTimeShare:
-        """Return the time-sharing state of a caller, and create the state if the caller is new."""
+        """Return the state that tracks a caller's share of the event loop's time, and create the state if the caller is
+        new."""
         if caller not in self._turns:
             if len(self._turns) >= _CALLERS_MAX:
                 self._turns = {name: turns for name, turns in self._turns.items() if not turns.is_idle}
@@ -134,7 +135,7 @@ class AdmissionTicket(msgspec.Struct):
         user = "" if authenticated is None else authenticated.sender
         if request is not None and authenticated is not None:
             request.notes.user = authenticated.display_name  # so that a refusal is logged with the user
-            # A sender that is not a plain user has a space in its name.
+            # If the sender of the request is not a plain user, the sender's name contains a space.
             request.notes.login = "" if " " in user else user
         if not self.caller:
             request_slots, slots = self.places, self.places.slots
@@ -168,7 +169,7 @@ class AdmissionTicket(msgspec.Struct):
         return self.large_caller is None and not self.responds
 
     def release_large_document_slot(self) -> None:
-        """Release the slot for large documents, if the request holds one.
+        """Release the request's slot for keeping a large body or listing in memory, if the request holds such a slot.
 
         This is called when the response begins, so that a slow client does not keep the slot.
         """
@@ -252,7 +253,7 @@ async def acquire_large_document_slot() -> float:
             "try again"
         )
         raise Unavailable("SlowDown", message, retry_after_s=1)
-    # Another task of this request has acquired a slot or begun the response meanwhile.
+    # While this task waited, another task of the same request may have acquired a slot or begun the response.
     if not ticket.needs_large_document_slot():
         slots.release(caller)
     else:

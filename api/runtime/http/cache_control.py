@@ -29,7 +29,7 @@ class CacheLifetime(NamedTuple):
 
 
 def parse_directives(value: str) -> dict[str, str]:
-    """Return the arguments of the Cache-Control directives by name.
+    """Return the arguments of the Cache-Control directives, keyed by directive name.
 
     A directive without an argument maps to an empty string. If a directive is repeated, the first occurrence wins.
     """

@@ -119,7 +119,8 @@ class ExpectedDigests:
 
 @record
 class ContentDigests:
-    """The digests of an upload's entire content, as raw bytes by algorithm. They always include MD5 and BLAKE3."""
+    """The digests of an upload's entire content, as raw bytes keyed by algorithm. They always include MD5 and
+    BLAKE3."""
 
     values: dict[ChecksumAlgorithm, bytes]
 

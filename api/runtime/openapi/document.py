@@ -135,7 +135,7 @@ def _describe_operation(route: Route, content: dict[object, Json], error: type) 
 
 
 def _request_body_type(operation: Operation) -> tuple[object, bool]:
-    """Return the type of the request body, and whether the body is required."""
+    """Return the type of an operation's request body, and whether the body is required."""
     match get_args(operation.body):
         case (shape, optional) if optional is NoneType:
             return shape, False

@@ -49,7 +49,8 @@ async def _send_connect_request(stream: trio.SocketStream, host_and_port: str, p
             f"CONNECT {host_and_port} HTTP/1.1\r\nHost: {host_and_port}\r\n{proxy.header_lines}\r\n".encode()
         )
         while not head.endswith(b"\r\n\r\n"):
-            # Byte by byte, because the server's greeting may directly follow the headers.
+            # Read one byte at a time, because the target server's first bytes may directly follow the proxy's response
+            # headers.
             byte = await stream.receive_some(1)
             if not byte or len(head) >= HEAD_BYTES_MAX:
                 return 0

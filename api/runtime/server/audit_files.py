@@ -37,7 +37,8 @@ WAIT_S = 2.0
 """How long a write to the audit log waits for a slow drive. The copy of the log on that drive catches up later."""
 
 RETRY_S = 10.0
-"""The delay before the next attempt to bring an outdated copy up to date, unless new lines arrive earlier."""
+"""The delay before the next attempt to bring an outdated copy of the audit log up to date, unless new lines arrive
+earlier."""
 
 _COMPARED_BYTES = 4 * KIB
 _LINE_START = b'{"time":"'
@@ -62,13 +63,13 @@ class AuditFiles:
         self.has_copies = is_work_folder(base) and is_inside_cluster_folder(directory)
         self._file, self._base, self._directory = file, base, directory
         self._threads: dict[Path, threading.Thread] = {}
-        self._current: set[Path] = set()  # the copies that had all lines after the last call of `append`
+        self._current: set[Path] = set()  # the copies of the log that had all lines after the last call of `append`
         self._retry_at = 0.0
 
     @property
     def needs_catch_up(self) -> bool:
-        """Whether a copy may be missing lines, so that `append` should be called to update it. Does not access the
-        drives."""
+        """Whether a copy of the audit log may be missing lines, so that `append` should be called to update it. Does
+        not access the drives."""
         self._current &= (copies := {*self._log_copy_paths()})
         return copies != self._current and time.monotonic() >= self._retry_at
 
@@ -81,7 +82,7 @@ class AuditFiles:
             _append(self._file, lines)
             return
         with open(Path(self._base, RUN_NAME, f"{self._file.name}.lock"), "a") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)  # the extra processes of a node share its files
+            fcntl.flock(lock, fcntl.LOCK_EX)  # the extra API processes of a node write to the same audit files
             previous, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
             states = self._access_in_parallel(copies := self._log_copy_paths() or [self._file], _read_copy_state)
             latest = max(states, key=lambda file: (file in previous, states[file].last_time, sum(states[file].sizes)))
@@ -164,7 +165,7 @@ def _read_at(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
 
 
 def _last_line_time(file: Path) -> bytes:
-    """Return the timestamp in the last line of a copy, or empty bytes if the copy has no lines."""
+    """Return the timestamp in the last line of one copy of the audit log, or empty bytes if the copy has no lines."""
     for one in (file, _rotated_path(file, 1)):
         # Retry with a larger read if needed, because one line may list 1,000 objects.
         for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size_or_zero(one)) else ():
@@ -187,13 +188,14 @@ def _sync_log_copy(file: Path, latest: Path) -> _LogCopyState:
     """Update one copy of the audit log to match the most recent copy, `latest`, and return its new state."""
     file.parent.mkdir(mode=0o700, exist_ok=True)
     sources = [_rotated_path(latest, number) for number in range(FILES_KEPT)]
-    for number in reversed(range(FILES_KEPT)):  # the latest copy may have been rotated meanwhile
+    # The most recent copy of the log may have been rotated since this copy was last updated.
+    for number in reversed(range(FILES_KEPT)):
         if _size_or_zero(own := _rotated_path(file, number)):
             same = next((at for at, source in enumerate(sources) if at >= number and _is_prefix_of(own, source)), None)
             if same is not None:
                 own.replace(_rotated_path(file, same))
             elif _size_or_zero(sources[-1]) and _last_line_time(own) < _read_at(sources[-1], len(_LINE_START)):
-                own.unlink()  # the file is older than all files that the latest copy keeps
+                own.unlink()  # the file is older than all files in the most recent copy of the log
             else:
                 own.rename(f"{file}.other-{time.time_ns()}")
     for number, source in enumerate(sources):
@@ -213,7 +215,7 @@ def _append(file: Path, lines: bytes) -> None:
     fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     try:
         with suppress(OSError):
-            fcntl.flock(fd, fcntl.LOCK_EX)  # the extra processes of a node share its file
+            fcntl.flock(fd, fcntl.LOCK_EX)  # the extra API processes of a node write to the same audit file
         written = os.write(fd, lines)
         size = os.fstat(fd).st_size
         if written < len(lines):

@@ -133,7 +133,7 @@ class AuditLog:
         if config.enabled:
             self._destinations.append(_Destination("file", self._files.append))
             if config.webhook:
-                # Each POST runs in its own event loop in the thread, so that cancelling `run` does not abort the POST.
+                # Each POST runs in a thread with its own event loop, so that cancelling `run` does not abort the POST.
                 webhook = _Destination(
                     "webhook", lambda lines: trio.run(_post_to_webhook, config.webhook, lines), wait_resumed
                 )

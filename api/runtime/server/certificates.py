@@ -51,7 +51,7 @@ class ReloadingCertificate:
 
 
 def _load_additional_certificates(main: Path) -> dict[str, ReloadingCertificate]:
-    """Return the additional certificates in the subdirectories next to the main certificate, by DNS name.
+    """Return the additional certificates in the subdirectories next to the main certificate, keyed by DNS name.
 
     This is the layout of MinIO's certificate directory, which has one subdirectory for each additional certificate and
     key.

@@ -178,7 +178,7 @@ class Connection:
         if head is None:
             return False
         exchange = _Exchange(self, head)
-        # The body has often arrived with the head.
+        # The request body has often arrived together with the headers.
         self._reads_left = 0 if head.expects_continue else _CONSECUTIVE_READS_MAX
         if (
             head.length == 0
@@ -278,7 +278,8 @@ class _Exchange:
         self.now = connection.now
         self.peer, self.scheme, self.tls_version = connection.client[0], connection.scheme, connection.tls_version
         self._minor = minor
-        self.has_late_headers = minor > 0  # in HTTP/1.0 a truncated head would look like a response without a body
+        # In HTTP/1.0, a response cut off within its headers would look like a response without a body.
+        self.has_late_headers = minor > 0
         self._left = length or 0
         self._chunked = None if length is not None else ChunkedDecoder(connection.limits)
         self.body_read = length == 0
@@ -358,7 +359,8 @@ class _Exchange:
             more = await self._connection.read_more(chunked.left, until)
             if not more:
                 return None
-            if len(more) < chunked.left:  # skips the buffer, which is empty and would only add copies
+            # Bypasses the connection's buffer, which is empty and would only cause extra copying.
+            if len(more) < chunked.left:
                 chunked.left -= len(more)
                 return more
             buffer += more

@@ -102,7 +102,8 @@ class StallTracker:
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
-        # When each wait began, on trio's clock; both dicts are ordered oldest first.
+        # The time at which each send began to wait for its client, on trio's clock. Both dicts are ordered oldest
+        # first.
         self._waiting: dict[StallableSender, float] = {}
         self._stalled: dict[StallableSender, int] = {}  # the bytes of memory that each stalled send holds
 

@@ -37,7 +37,7 @@ class FailedLogins:
 
     def __init__(self, delay_s_max: float) -> None:
         self._delay_s_max = delay_s_max
-        # By address: the failure count and the time of the last failure.
+        # The number of failed logins and the time of the last failure, keyed by client address.
         self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()
         self._waiting = 0
 

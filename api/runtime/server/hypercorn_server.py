@@ -64,7 +64,7 @@ class StrictServer(TCPServer):
         self._head_deadline: float | None = None
         self._read_scope = trio.CancelScope()
         self._ending = False
-        self.overdue_at = math.inf  # this class enforces its timeouts itself
+        self.overdue_at = math.inf  # this class enforces its own timeouts, so the shared timer must never close it
 
     async def run(self) -> None:
         """Serve the connection until it closes.

@@ -16,8 +16,8 @@ from cluster.tasks import split_into_waits
 _log = get_logger("api")
 
 _FORCED_EXIT_SHARE = 0.9
-"""The fraction of `shutdown_s` after which the process exits even if something hangs, so that the supervisor need not
-kill it."""
+"""The fraction of `shutdown_s` after which the process exits even if its shutdown hangs, so that the supervisor need
+not kill the process."""
 
 _EXIT_LOG_WAIT_S = 0.2
 """How long a forced exit waits for its log line to be written. The log's drive may be the cause of the hang."""

@@ -42,8 +42,8 @@ RATE_WINDOW_S = 60.0
 """The time window over which the minimum transfer rate of a request body is measured."""
 
 _BATCHED_BYTES_MAX = 8 * 1024
-"""The largest response that may be held back until the other requests of its batch are handled. No memory budget
-accounts for such responses, so they must be small."""
+"""The largest response that may be held back until the other requests that were read in the same batch are handled. No
+memory budget accounts for such responses, so they must be small."""
 
 _NO_PROXIES = TrustedProxies(())
 
@@ -300,8 +300,8 @@ class _ResponseWriter(msgspec.Struct):
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":
                 await ticket.throttle(len(response.body), 0, may_refuse=is_download)
             slots = ticket.places.slots
-            # Wait for the batch only while half of the slots are free, so that batching never makes other requests wait
-            # for a slot.
+            # Delay the response until the other batched requests are handled only while half of the request slots are
+            # free, so that batching never makes other requests wait for a slot.
             if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
                 await trio.lowlevel.cancel_shielded_checkpoint()
             self._start_response(response)
@@ -316,7 +316,8 @@ class _ResponseWriter(msgspec.Struct):
                     async for headers in late_headers:
                         await exchange.send_late_headers(headers)
             take_back = pieces.undo_progress if isinstance(pieces, RewindableBody) else None
-            async for piece in pieces:  # the head is sent only once the first bytes are verified
+            # The response headers are sent only after the first bytes of the body are verified.
+            async for piece in pieces:
                 size = len(piece)  # read the size first, because the buffer is released if the client stalls
                 if ticket.limits or (self.sent + size > UNTHROTTLED_BYTES and ticket.places.is_shared):
                     await ticket.throttle(size, self.sent, may_refuse=is_download)

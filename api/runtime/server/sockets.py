@@ -20,7 +20,8 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
     Raises Refused (CannotListen) if the address cannot be bound.
     """
     bound = take_inherited_socket(listen) or _new_socket(listen, shared=shared)
-    if not listen.endswith(":0"):  # port 0 is not a unique address, because both ports may specify it
+    # Port 0 is not a unique address, because the object port and the operator port may both specify it.
+    if not listen.endswith(":0"):
         register_listener(listen, bound)
     return bound
 

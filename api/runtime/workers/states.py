@@ -56,7 +56,7 @@ class WorkerState(msgspec.Struct, array_like=True):
         self.succeeded_at, self.failures, self.failing_since = trio.current_time(), 0, None
 
     def record_error(self, error: str) -> None:
-        # A path in the message may contain surrogates, which cannot be encoded.
+        # A file path in the error message may contain Unicode surrogates, which cannot be encoded as UTF-8.
         self.error = error[:_ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         self.error_at = trio.current_time()
         self.failures += 1

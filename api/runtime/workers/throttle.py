@@ -16,8 +16,8 @@ from metaraft.protocol.commands.steward import ReserveRateLimitTime
 from metaraft.protocol.slices import ALL_SLICES, Share
 
 SLEEP_PER_STEP = 3.0
-"""The sleep after a step, as a multiple of the step's duration. With this value, the steward works at most a quarter of
-the time."""
+"""The sleep after a step of background work, as a multiple of the step's duration. With this value, the steward works
+at most a quarter of the time."""
 
 RESERVATION_S_MIN = 0.25
 """The shortest time slot that a steward reserves when it uses a bandwidth limit shared with other stewards. It results

@@ -56,7 +56,8 @@ class Worker:
 @dataclass(slots=True)
 class _StepContext:
     state: WorkerState
-    proven_at: float  # from this time on, progress counts as success: the step has outlasted the last failed step
+    # Progress counts as success from this time on, when this step has run for longer than the last failed step did.
+    proven_at: float
     may_succeed: bool = True
     error_at: float = -math.inf
 

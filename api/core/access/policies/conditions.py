@@ -243,7 +243,7 @@ def _compile_binary(values: list[str], variables: bool) -> tuple[ValueTest, froz
 def _comparison_operators(
     prefix: str, read: Callable[[str], Decimal] | Callable[[str], float], what: str
 ) -> dict[str, tuple[CompileValues, bool]]:
-    """Return the six comparison operators for numbers or dates, by name."""
+    """Return the six comparison operators for numbers or dates, keyed by operator name."""
     compare: dict[str, Callable[[Any, Any], bool]] = {
         "Equals": eq,
         "LessThan": lt,

@@ -92,8 +92,8 @@ class Caller:
     key_policy: Policy | None = None
     """The policy of the access key that signed the request, or that created the session."""
     facts: Context = field(default_factory=dict)
-    """The values of the condition keys that belong to the identity, by lower-case key: `aws:username`, `aws:userid`,
-    `aws:principaltag/...`, `aws:tokenissuetime`, `aws:federatedprovider`."""
+    """The values of the condition keys that belong to the identity, keyed by lower-case name: `aws:username`,
+    `aws:userid`, `aws:principaltag/...`, `aws:tokenissuetime`, `aws:federatedprovider`."""
     incarnation: str = ""
     """An id that distinguishes the caller's user or role from others that had or will have the same name."""
 

@@ -14,8 +14,8 @@ OBJECT_READ_ACTIONS = frozenset(
 _LISTING_KEYS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
 
 _FOLDERS_MAX = 16
-"""The maximum number of a key's parent folders that are tried as the listing prefix, from the top. Each folder costs
-one decision."""
+"""The maximum number of an object key's parent folders that are tried as the listing prefix, starting with the top
+folder. Each folder costs one authorization decision."""
 
 
 def decide_listing(

@@ -311,7 +311,8 @@ def _translate_conditions(given: object) -> dict[str, Json]:
 
     def add(operator: str, key: str, values: list[str]) -> None:
         keys = found.setdefault(operator, {})
-        # IAM ignores the letter case of keys, so upper case lets a key appear twice.
+        # IAM ignores the letter case of condition keys, so an upper-case spelling lets the same key appear twice under
+        # one operator.
         free = [one for one in (key, key.upper()) if one not in keys]
         if not free:
             raise PolicyFault(f"Condition: {operator} has {format_json_value(key)} twice")

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from api.core.access.policies.faults import PolicyFault, format_json_value
 
 type Context = Mapping[str, str | tuple[str, ...]]
-"""The values of condition keys, by lower-case key. A multivalued key has a tuple of values."""
+"""The values of a request's condition keys, keyed by lower-case name. A multivalued key has a tuple of values."""
 
 
 class Wildcard(Enum):

@@ -168,7 +168,8 @@ class StatementReader:
         if allows:
             matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
             matched -= PAST_ACTIONS if except_actions else self._withheld_snapshot_actions(names)
-        # READ_SNAPSHOTS is left out, because snapshot reads are denied by their S3 action.
+        # READ_SNAPSHOTS is not added to a Deny of `s3:*`, because a snapshot read also needs an S3 action, which that
+        # Deny already covers.
         elif not except_actions and "s3:*" in map(str.lower, names):
             matched |= PAST_ACTIONS - {READ_SNAPSHOTS}
         plain, arns = self._compile_resources(resources)

@@ -58,6 +58,6 @@ async def schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
     found = await buckets_by_scheme(meta)
     if (listed := await meta.read_or_default(ListErasureSchemes(), None)) is not None:
         for coding in listed.codings:
-            if not coding.pool:  # a scheme with a pool belongs to a storage class
+            if not coding.pool:  # an erasure coding scheme that specifies a disk pool belongs to a storage class
                 found.setdefault(coding, [])
     return found

@@ -26,9 +26,9 @@ TEST_VECTORS = {
 }
 """Test vectors by (k, m): the concatenated data fragments, and the concatenated parity fragments in hex."""
 
-_REPEATS = 67  # the library uses its vector instructions only for longer buffers
+_REPEATS = 67  # ISA-L uses its vector instructions only for longer buffers, so the test vectors are repeated
 
-_TABLE_BYTES = 32  # for each coefficient (erasure_code.h)
+_TABLE_BYTES = 32  # the size of ISA-L's lookup table for each coefficient (erasure_code.h)
 
 
 def compute_fragments(k: int, m: int, known: Mapping[int, memoryview], wanted: Mapping[int, memoryview]) -> None:

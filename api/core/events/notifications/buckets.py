@@ -46,7 +46,7 @@ class BucketNotifications:
         check_rules(rules)
         found, stored = await self._read_bucket_and_rules(bucket, call)
         before = decode_rules(stored)
-        if not rules and not before:  # succeeds even if the cluster's level is too low for notifications
+        if not rules and not before:  # succeeds even if the cluster's feature level is too low for notifications
             return
         targets = await self._authorize_targets(found, rules, before, call)
         if test:
@@ -90,7 +90,7 @@ class BucketNotifications:
     async def _read_bucket_and_rules(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
         """Return a bucket and its encoded rules, keyed by target name."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
-        # Older members do not support GetFeed.
+        # Metadata members that run older releases do not support the GetFeed query.
         state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None
         subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
         return bucket, {one.name: one.config for one in subscribers}

@@ -181,7 +181,8 @@ class Targets:
             target = replace(target, accounts=tuple(sorted(accounts)))
         key = call.idempotency_key("SetTarget", "", target.name, (target.url, not before.revision))
         await commit(self._meta, SetTarget(target), call, key)
-        stored = await self._read_target(target.name, call)  # after a retry, this holds the first attempt's secret
+        # After a retry, the stored target has the signing secret from the first attempt.
+        stored = await self._read_target(target.name, call)
         entry = await self._describe_target(stored, call)
         is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._can_unseal(before))
         if stored.kind == "webhook" and is_generated:

@@ -84,8 +84,8 @@ class _Connection:
         self._channel: Channel | None = None
         self._tags = count(1)
         self._waiting: dict[int, tuple[str, asyncio.Future[Any]]] = {}
-        """The id and the future of each unconfirmed message, by delivery tag. Tag 0 is used while opening or
-        closing."""
+        """The message id and the future of each unconfirmed message, keyed by AMQP delivery tag. Tag 0 is used while
+        the connection is opening or closing."""
         self._published: dict[Message, asyncio.Future[Any]] = {}
         """The futures of published messages whose result no caller has received yet."""
         self._blocked: asyncio.Future[str] = asyncio.Future()

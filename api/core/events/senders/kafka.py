@@ -58,7 +58,8 @@ def _producer_settings(destination: Destination, url: BrokerUrl) -> dict[str, st
         "enable.idempotence": True,  # implies acks=all, and preserves the order across retries
         "partitioner": "murmur2_random",  # same partitioner as Kafka's own client, so all producers agree
         "linger.ms": 1,
-        # Shorter than `BROKER_WAIT_S`, whose expiry cannot report a cause.
+        # This timeout is shorter than the overall timeout `BROKER_WAIT_S`, because the overall timeout cannot report
+        # why a message failed.
         "message.timeout.ms": int(BROKER_WAIT_S * 800),
         "enable.metrics.push": False,
     }

@@ -62,7 +62,7 @@ def _auth_arguments(destination: Destination) -> dict[str, Any]:
             if destination.user
             else {"token": destination.secret or None}
         )
-    # The seed without its type and checksum.
+    # The private key is the NATS credentials' seed without its type prefix and its checksum.
     key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])
     return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
@@ -140,7 +140,8 @@ class _Connection:
 
     async def _publish_to_stream(self, message: Message) -> None:
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
-        # Shorter than `BROKER_WAIT_S`, whose expiry cannot report a cause.
+        # This timeout is shorter than the overall timeout `BROKER_WAIT_S`, because the overall timeout cannot report
+        # why a message failed.
         known, wait_s = self._stream, 0.8 * BROKER_WAIT_S
         advice = "add the subject to a stream, or add ?jetstream=off to the URL to reach only the current subscribers"
         missing = f"no JetStream stream captures the subject {subject}; {advice}"

@@ -23,8 +23,8 @@ _TIMEOUT_SHARE = 0.75
 """The fraction of the send timeout that messages may spend in the target's queue."""
 
 _GROWTH_MIN = 0.05
-"""The minimum increase in concurrency per timely success, so that a slow target with many workers also gets more
-messages."""
+"""The minimum increase in the number of concurrent messages after each message that a target acknowledges in time, so
+that a slow target with many workers also gets more messages."""
 
 _SPACING_S_MIN, _SPACING_S_MAX, _SPACING_DECAY = 0.005, 2.0, 0.95
 
@@ -111,7 +111,7 @@ class ThrottledSender:
             self._parallel = max(1.0, self._parallel / 2)
         if error.pause is None:
             return
-        if began >= self._paused_at:  # concurrent messages count as a single pause
+        if began >= self._paused_at:  # pauses requested in response to concurrent messages count as a single pause
             if not self._pauses:
                 self._spacing_s = min(2 * max(self._spacing_s, 2 * _SPACING_S_MIN), _SPACING_S_MAX)
             self._pauses, self._paused_at = self._pauses + 1, trio.current_time()
