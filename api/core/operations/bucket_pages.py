@@ -47,5 +47,6 @@ async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
 
 
 def usage_by_name(page: BucketsFound) -> dict[str, Usage]:
-    """Return the usage of each bucket in a page, by bucket name. The query for the page must have set `with_usage`."""
+    """Return the usage of each bucket in a page, keyed by bucket name. The query for the page must have set
+    `with_usage`."""
     return {bucket.name: usage for bucket, usage in zip(page.buckets, page.usages, strict=True)}

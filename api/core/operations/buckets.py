@@ -63,8 +63,8 @@ expire. `set_scheme` and `set_compression` wait too, because a commit accepts ch
 """
 
 EARLY_REFRESH_FRACTION = 0.2
-"""The final fraction of `CACHE_S` in which one write refreshes the cached row, so that other writes need not wait for a
-read."""
+"""The final fraction of `CACHE_S` in which one object write refreshes the cached bucket row, so that other writes need
+not wait for a metadata read."""
 
 _CACHE_MAX = 1024
 
@@ -143,7 +143,8 @@ class Buckets:
         if scheme is None and self._coded:
             try:
                 return await create(await self.parse_erasure_coding(self._coded, call))
-            # With `auto`, use replicas if the cluster is too small or its feature level too low.
+            # With the erasure coding `auto`, fall back to replicas if the cluster is too small or its feature level too
+            # low.
             except Refused as error:
                 if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
                     raise
@@ -344,11 +345,12 @@ class Buckets:
             if len(encryption.key) > KEY_ID_CHARS_MAX:
                 raise Refused("InvalidArgument", f"a KMS key id must have at most {KEY_ID_CHARS_MAX} characters")
             key_name(encryption.key)
-        # Skip a removal that changes nothing, so that it succeeds below feature level 3.
+        # Skip removing a default encryption that is not set, so that the request succeeds below feature level 3.
         if encryption is not None or (await self.find(name, call)).bucket.encryption is not None:
             commit_key = call.idempotency_key("SetBucketEncryption", name, "", encryption)
             await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
-        await trio.sleep(CACHE_S)  # wait even without a commit, because an earlier attempt may have just committed
+        # Let cached bucket rows expire; an earlier attempt may have just committed the change.
+        await trio.sleep(CACHE_S)
 
     async def require_named_key(self, key_id: str, call: Call) -> None:
         """Check that the named key exists or is the default key. Raises Refused (NoSuchNamedKey) otherwise."""
@@ -450,7 +452,7 @@ class Buckets:
         self._cache.pop(name, None)
 
     def invalidate_all(self) -> None:
-        """Empty the cache."""
+        """Empty the cache of bucket rows."""
         self._cache.clear()
 
 
@@ -497,7 +499,7 @@ class _BucketDeletion:
                 return
 
     def _call_with_new_deadline(self) -> Call:
-        """Return a copy of the call with a new deadline, for one command or query."""
+        """Return a copy of the request's `Call` with a new deadline, for one metadata command or query."""
         return replace(self._call, deadline=self._clock() + self._step_s)
 
     async def _abort_uploads_if_no_versions(self) -> None:

@@ -1,4 +1,5 @@
-"""Runs metadata reads and commits on behalf of a call, and retries commits that reference already stored chunks."""
+"""Runs metadata reads and commits on behalf of a client request (`Call`), and retries commits that reference already
+stored chunks."""
 
 from collections.abc import Callable
 
@@ -27,7 +28,7 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     try:
         found = await call.read(meta, query)
     except Refused as error:
-        await call.confirm_authorization()  # only an authorized caller may find out that something is missing
+        await call.confirm_authorization()  # only an authorized caller may find out that a bucket or object is missing
         _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
@@ -83,7 +84,7 @@ async def maybe_commit[R](
     except Unavailable as error:
         if error.code != "AccessChanged":
             raise
-        # The response carries the changes of the access rules.
+        # This read only refreshes the cached access rules: its response carries their changes.
         await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)
         return None
     call.extend_deadline(began)
@@ -100,7 +101,8 @@ def _hide_owners_usage(error: Refused, call: Call) -> None:
 
 
 class Commits:
-    """Runs commits that follow a data transfer or a read in the same request. Each such commit gets a new deadline."""
+    """Runs metadata commits that follow a data transfer or a read in the same request. Each such commit gets a new
+    deadline."""
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], commit_s: float) -> None:
         self._meta = meta

@@ -144,8 +144,8 @@ class Copies(ObjectReads):
                     raise
                 is_durable = False
             else:
-                # A retry gets the result of the first attempt, which does not identify its source. The source may have
-                # changed since then.
+                # A retried copy gets the result of the first attempt, which does not identify its source. The source
+                # may have changed since that attempt.
                 found = origin.found.version
                 is_source = found.revision < written.revision and found.size == written.size
                 is_source &= not shares or found.etag == written.etag

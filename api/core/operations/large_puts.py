@@ -50,7 +50,7 @@ class LargePuts:
         The object keeps a CRC of its entire content. Any other checksum is verified but not stored.
         """
         uploads, renewed = self.operations.uploads, self.operations.objects.with_new_deadline
-        # Each retry creates its own upload; only the completion is idempotent.
+        # Each retry of the PUT creates its own multipart upload; only the completion is idempotent.
         attempt = replace(call, idempotency=None)
         algorithm = next((one for one in expected.algorithms if DIGESTS[one].combine), None)
         upload = await uploads.create(bucket, key, new, algorithm and (algorithm, "FULL_OBJECT"), attempt)

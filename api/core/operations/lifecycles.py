@@ -50,7 +50,8 @@ class Lifecycles:
 
     async def get(self, bucket: str, call: Call) -> Lifecycle | None:
         """Return the lifecycle rules of a bucket, or None if it has none. Raises Refused (NoSuchBucket)."""
-        # Checked first, because members of older releases lack GetLifecycle.
+        # Check first that the bucket has lifecycle rules, because members of older releases lack the query
+        # GetLifecycle.
         if (await self._buckets.find(bucket, call)).bucket.lifecycle:
             found = await read(self._meta, GetLifecycle(bucket), call)
             if (configuration := stored.decode(found)) is not None and found.scan is not None:
@@ -121,8 +122,8 @@ class Lifecycles:
     # ---- expiration dates for response headers
 
     async def expiration_of_found(self, key: str, found: ObjectFound, call: Call) -> ScheduledAction | None:
-        """Return when a version that was read expires. Returns None for a noncurrent version, and for a version read
-        through a snapshot alias."""
+        """Return when a lifecycle rule expires an object version that a request has read. Returns None for a noncurrent
+        version, and for a version read through a snapshot alias."""
         version, may_expire = found.version, found.current and not found.alias
         rules = await self._cached_rules(found.bucket.name, found.bucket.lifecycle, call) if may_expire else None
         return None if rules is None else rules.current_expiration(key, version.created_ms, version.size, version.tags)

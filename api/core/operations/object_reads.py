@@ -174,8 +174,8 @@ class ObjectReads:
         return now, key or await self._keys.unwrap_version_key(now.version, (now.bucket.name, now.key), None, call)
 
     async def _find_again(self, found: ObjectFound, call: Call, *, offset: int | None = None) -> ObjectFound | None:
-        """Read the same version again, or return None if it is gone. The call's earlier authorization for the version
-        is not repeated."""
+        """Look up the object version `found` in the metadata again, or return None if it is gone. The request's earlier
+        authorization for the version is not repeated."""
         which = VersionSelector(None if found.version.null else found.version.revision)
         query = GetObject(found.alias or found.bucket.name, found.key, offset is not None, which, offset or 0)
         try:

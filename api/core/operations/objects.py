@@ -150,7 +150,8 @@ class Objects(Copies):
             raise Unavailable(
                 "BucketReplaced", f"the bucket {row.name!r} was deleted and recreated during the upload; try again"
             )
-        if row.name in call.admitted:  # the owner is the same, so the authorization and its results still hold
+        # The recreated bucket has the same owner, so the earlier authorization still holds.
+        if row.name in call.admitted:
             call.admitted[row.name], call.rows[row.name] = fresh.bucket_id, fresh
         return fresh
 
@@ -211,7 +212,7 @@ class Objects(Copies):
         return outcomes
 
     def with_new_deadline(self, call: Call) -> Call:
-        """Return a copy of the call with an extended deadline, for the next step of a long request."""
+        """Return a copy of the request's `Call` with an extended deadline, for the next step of a long request."""
         return self._commits.with_new_deadline(call)
 
     async def set_tags(
@@ -304,7 +305,7 @@ def _sender_version(call: Call) -> str:
 
 
 def _idempotency_fields(command: SetRetention | SetLegalHold) -> dict[str, object]:
-    """Return the fields of a command that exist in all releases, so that every release derives the same idempotency
-    key."""
+    """Return the fields of a retention or legal hold command that exist in all releases, so that every release derives
+    the same idempotency key."""
     fields = msgspec.to_builtins(normalize_for_idempotency_key(command))
     return {name: value for name, value in fields.items() if name != "sender_version"}

@@ -128,7 +128,7 @@ class Replications:
         await self._buckets.find(bucket, call)
         found = await MetaCalls(self._meta, until=call.deadline).read_or_default(GetReplication(bucket), LinksFound(()))
         current, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
-        # The configuration is unchanged, so keep the routes that an operator may have set.
+        # The replication configuration is unchanged, so keep the stored routes, which an operator may have set.
         if not is_operator and _rules_etag(rules) == _rules_etag(current):
             return []
         if not is_operator and new is not None:
@@ -166,7 +166,8 @@ class Replications:
         return warnings
 
     async def _read_links(self, bucket: str, call: Call) -> LinksFound:
-        # Checked first, because members of older releases lack GetReplication.
+        # Check first that the bucket has replication rules, because members of older releases lack the query
+        # GetReplication.
         if not (await self._buckets.find(bucket, call)).bucket.replication:
             return LinksFound(())
         return await read(self._meta, GetReplication(bucket), call)

@@ -51,7 +51,8 @@ class PredictedRewriteEffect:
 
 
 class Rewrites:
-    """Operations on the existing objects of a bucket."""
+    """Operations that change how the existing objects of a bucket are stored: their redundancy, compression or
+    encryption."""
 
     def __init__(
         self, meta: Metadata, buckets: Buckets, keys: ObjectKeys, authorizer: Authorizer, clock: Callable[[], float]

@@ -26,7 +26,7 @@ from metaraft.protocol.retry import level_too_low_error
 from metaraft.protocol.search import FilterMatcher
 
 INDIVIDUALLY_AUTHORIZED_MAX = 128
-"""The maximum number of objects on a page that are authorized individually.
+"""The maximum number of objects on a page of search results that are authorized individually.
 
 They fit in one response even with the largest tags and headers, so the cursor does not depend on the size of the tags
 and headers.
@@ -69,7 +69,7 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
 
     if await may_read_all():
         found = await _run_search(meta, query, call)
-        if await may_read_all():  # check again, because the read may have revealed newer access rules
+        if await may_read_all():  # check the permission again, because the search may have revealed newer access rules
             return Matches(found.objects, 0, found.next_after)
     public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, INDIVIDUALLY_AUTHORIZED_MAX)
     found = await _run_search(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)

@@ -131,7 +131,7 @@ class Users:
         key, row = await self._build_access_key(new.key, new.name)
         commit_key = call.idempotency_key("AddUser", "", new.name, (user, self._idempotency_content(key, row)))
         await commit(self._meta, AddUser(user, row), call, commit_key)
-        if document:  # the user has no permissions until this commit
+        if document:  # the new user has no permissions until this policy is committed
             rule = SetInlinePolicy(Entity("user", user.account, user.name), POLICY_NAME, document)
             await commit(self._meta, rule, call, call.idempotency_key("SetInlinePolicy", "", new.name, document))
         return user, key
@@ -210,7 +210,7 @@ class Users:
         _check_user_name_possible(name)
         key, row = await self._build_access_key(new, name)
         if new.permissions is not None:
-            # Refuse a misspelt bucket now, not at the key's first use.
+            # Refuse a misspelt bucket name now, not at the access key's first use.
             await self._bucket_owners(new.permissions.buckets, call)
         commit_key = call.idempotency_key("AddAccessKey", "", name, self._idempotency_content(key, row))
         await commit(self._meta, AddAccessKey(row), call, commit_key)

@@ -1,4 +1,5 @@
-"""The calls with which an edge reports its counters and follows evictions, and the origin's handlers for them."""
+"""The RPCs with which an edge reports its counters and polls for cache evictions, and the origin's handlers for
+them."""
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -14,14 +15,16 @@ REPORT = "report"
 """The name of the call that sends an `EdgeReport`. It returns the names or addresses of the cluster's hosts."""
 
 EVICTIONS = "evictions"
-"""The name of the call that polls for `Evictions`. Its argument is the last revision seen, or 0 at first."""
+"""The name of the call with which an edge polls for cache `Evictions`. Its argument is the last metadata revision that
+the edge has seen, or 0 at first."""
 
 POLLED_PATHS = tuple(CALL_PATH + name.encode() for name in (REPORT, EVICTIONS))
 """The paths of the calls that edges poll continuously."""
 
 
 class Evictions(msgspec.Struct, frozen=True, array_like=True):
-    """The cache tags of everything that has changed up to `revision`. `tags` is None if anything may have changed."""
+    """The cache tags that an edge must evict because of changes up to the metadata revision `revision`. `tags` is None
+    if anything may have changed."""
 
     cluster_id: str
     revision: int
@@ -50,7 +53,7 @@ class RegistryCallHandlers:
     async def evictions(self, request: Request, message: bytes) -> Response:
         request.notes.operation = "EdgePoll"  # separate operation name, because a long poll mostly waits
         found = await self._registry.wait_for_evictions(decode(message, int))
-        # The edge may have been removed during the wait.
+        # Authenticate again, because the edge may have been removed while it waited for evictions.
         await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
         body = encode(Evictions(self._cluster_id, found.revision, found.tags))
         return Response(200, body=body, length=len(body))

@@ -1,4 +1,5 @@
-"""Sends edges the chunk references of a response body, and the blocks that their tickets allow them to read."""
+"""Sends edges the chunk references of a response body, and the blocks that their tickets (signed read tokens) allow
+them to read."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager

@@ -1,8 +1,8 @@
 """Authenticates and handles the requests of edges on the object port.
 
 The ordinary handlers process a forwarded request, using the client's address and TLS version as reported by the edge.
-The gate then only replaces a body of unencrypted chunks with references to those chunks. The headers of an edge are
-ignored unless the request has a valid edge credential.
+This middleware then only replaces a body of unencrypted chunks with references to those chunks. The headers of an edge
+are ignored unless the request has a valid edge credential.
 """
 
 import ipaddress

@@ -48,10 +48,10 @@ It is set on reads that the edge may answer from its cache without contacting th
 """
 
 ERROR = f"{PREFIX}-error"
-"""Response header: marks a call as failed. The body is then a `WireError`."""
+"""Response header: marks an edge's call to the origin as failed. The body is then a `WireError`."""
 
 MESSAGE_BYTES_MAX = MIB
-"""The maximum size of a call's request body, and of an encoded `References` message."""
+"""The maximum size of the request body of an edge's call to the origin, and of an encoded `References` message."""
 
 REFERENCES_MAX = 1024
 """The maximum number of chunk references in one message.

@@ -14,13 +14,14 @@ from metaraft.protocol.iam.changes import edge_subject
 from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions
 
 REPORT_S = 5.0
-"""The interval between the reports of a busy edge. The origin stores at most two reports per interval."""
+"""The interval at which a busy edge reports its counters to the origin. The origin stores at most two reports per
+interval."""
 
 IDLE_REPORT_S = 30.0
-"""The interval between the reports of an idle edge."""
+"""The interval at which an idle edge reports its counters to the origin."""
 
 HEARTBEAT_S = 0.8
-"""The time after which the origin answers a long poll for evictions, even if there are none."""
+"""The time after which the origin answers an edge's long poll for cache evictions, even if there are none."""
 
 _QUERY_INTERVAL_MIN_S = 0.1
 """The minimum interval between two eviction queries for one edge. It limits the query rate while the change feeds of
@@ -37,7 +38,8 @@ class EdgeRegistry:
         self._meta = meta
         self._read_s = read_s
         self._watch = FeedWatch(meta, read_s)
-        self._digests: dict[str, tuple[bytes, int]] = {}  # secret digest and access revision, by edge name
+        # Hash of the edge's secret and revision of the access rules, keyed by edge name.
+        self._digests: dict[str, tuple[bytes, int]] = {}
         self._reported_at: dict[str, float] = {}
         self.waiting = 0
 

@@ -17,7 +17,8 @@ _MAC_BYTES = 16
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
-    """The permission that a ticket carries. `expires_s` is its expiry time in Unix seconds."""
+    """The read permission that an edge's ticket (a signed token) carries. `expires_s` is its expiry time in Unix
+    seconds."""
 
     expires_s: int
 
@@ -50,7 +51,7 @@ class DownloadGrant(Grant, frozen=True, array_like=True, tag="download"):
 
 
 class Tickets:
-    """Issues and checks tickets. `now` is the wall clock."""
+    """Issues and verifies tickets, the signed tokens that authorize an edge to read chunks. `now` is the wall clock."""
 
     def __init__(self, sealer: Sealer, now: Callable[[], float] = time.time) -> None:
         self._sealer = sealer

@@ -77,7 +77,8 @@ _VERSION_ACTIONS = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s
 """Maps an action to the action that applies instead if the request specifies a version."""
 
 _LOCK_ACTIONS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
-"""The object lock actions. Their handlers do the authorization, because policies may depend on the lock in the body."""
+"""The IAM actions for object lock. Their REST handlers do the authorization, because policies may depend on the lock in
+the request body."""
 
 _JOB_ROUTES = ("jobs", "jobs_plan", "job")
 """The routes for jobs. Their handlers do the authorization, because it depends on the job."""
@@ -239,9 +240,9 @@ class RestDialect:
         return build_document("Trilith REST API", text, routes, ErrorBody)
 
     async def _check_administrator(self, target: Target, call: Call, context: Context) -> None:
-        """Record in `call` that the caller is an administrator for this route, if so.
+        """Record in `call` whether the caller has the administrative permission for this route.
 
-        Raises Refused (AccessDenied) if any other caller tries to change a quota or a rate limit.
+        Raises Refused (AccessDenied) if a caller without that permission tries to change a quota or a rate limit.
         """
         with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_ADMIN_ACTIONS[target], call, context)

@@ -231,8 +231,8 @@ class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
 
 
 RATE_BYTES_MIN = 65536
-"""The lowest allowed bandwidth limit, in bytes per second. A throttled download pauses after each MiB, and clients time
-out after a minute."""
+"""The lowest bandwidth limit that may be set for a bucket or a user, in bytes per second. A throttled download pauses
+after each MiB, and clients time out after a minute."""
 
 
 class RateLimits(msgspec.Struct, forbid_unknown_fields=True):

@@ -163,8 +163,8 @@ def build_object_handlers(
     long_responses: SlowOperationResponder,
     domains: tuple[str, ...],
 ) -> Mapping[str, Handler]:
-    """Return the handlers for objects and multipart uploads by operation name. `domains` are the base domains for
-    virtual-hosted-style requests."""
+    """Return the handlers for objects and multipart uploads, keyed by S3 operation name. `domains` are the base domains
+    for virtual-hosted-style requests."""
     acls, authorizer = new_objects.acls, new_objects.acls.access.authorizer
     lifecycles, large_puts = operations.lifecycles, LargePuts(operations, limits)
     objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles, large_puts)

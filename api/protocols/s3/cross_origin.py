@@ -121,7 +121,7 @@ def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple
     if not request.origin.isascii() or len(request.headers) > REQUESTED_HEADERS_MAX:
         return None
     if any(HEADER_NAME.fullmatch(name) is None for name in request.headers):
-        return None  # the response would echo the invalid header name
+        return None  # the CORS response would echo the invalid header name
     for rule in rules:
         if request.method not in rule.methods:
             continue

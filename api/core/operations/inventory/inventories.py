@@ -69,7 +69,8 @@ class Inventories:
 
     async def remove(self, bucket: str, name: str, call: Call) -> None:
         """Remove an inventory if it exists. Its existing reports are kept."""
-        # Avoids the commit below feature level 4, where no inventory exists.
+        # Commit only if the inventory exists, so that the removal succeeds below feature level 4, which has no
+        # inventories.
         if any(one.name == name for one in await self.list_all(bucket, call)):
             command = SetInventory(bucket, name, None)
             await commit(self.meta, command, call, call.idempotency_key("SetInventory", bucket, name, None))

@@ -44,7 +44,8 @@ class StoredCaller(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CallWithContext(NamedTuple):
-    """A call, together with the request context that is used to authorize it."""
+    """The `Call` of a client request, together with the policy context (condition keys) that is used to authorize the
+    request."""
 
     call: Call
     context: Context

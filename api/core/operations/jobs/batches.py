@@ -161,7 +161,8 @@ class BatchPlanner:
     def _check_step_possible(
         self, scope: JobScope, found: JobPairsFound, pair: SourceTargetPair, *, is_lost: bool
     ) -> None:
-        """Check that a step would neither do harm nor be refused by its commit. Raises Refused otherwise."""
+        """Check that the job's change to one key would neither do harm nor be refused by its commit. Raises Refused
+        otherwise."""
         if is_lost:
             raise Refused("ContentLost", _CONTENT_LOST_MESSAGE)
         if pair.no_room:
@@ -252,7 +253,7 @@ def _meets_default_encryption(version: Version, default: BucketEncryption) -> bo
 
 
 async def _pin_version_for_authorization(name: ObjectName, version: Version | None, acting: CallWithContext) -> None:
-    """Make the authorization of a key use the version that the batch has already read."""
+    """Make the authorization of an object key use the object version that the job's batch has already read."""
 
     async def known_version() -> Version | None:
         return version

@@ -45,7 +45,7 @@ class Tag(_Element, frozen=True):
 
 
 class And(_Element, frozen=True):
-    """Conditions that must all hold."""
+    """The conditions of a lifecycle rule's filter that an object must all meet."""
 
     prefix: str | None = None
     tags: tuple[Tag, ...] = ()
@@ -105,7 +105,7 @@ class Rule(_Element, frozen=True, kw_only=True):
 
     @property
     def scope(self) -> And:
-        """The conditions of the rule, in whichever form they were written."""
+        """The filter conditions of the lifecycle rule, whether they were written as a `Prefix` or as a `Filter`."""
         one = self.filter or Filter(self.prefix)
         tags = () if one.tag is None else (one.tag,)
         return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)

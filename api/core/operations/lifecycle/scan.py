@@ -31,15 +31,16 @@ from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 STEP_ROWS = 500
-"""The number of rows that one step of a scan compares with the rules. The leader reads them in about 2 ms."""
+"""The number of metadata rows that one step of a lifecycle scan compares with the rules. The leader reads them in about
+2 ms."""
 
 SKIPPED_PER_ROW = 4
-"""How many rows a query may skip for each of the `STEP_ROWS` rows of a step. Skipping them takes about as long as
-reading the step's rows (measured)."""
+"""How many metadata rows a lifecycle scan's query may skip for each of the `STEP_ROWS` rows that a step examines.
+Skipping them takes about as long as reading the step's rows (measured)."""
 
 STEP_QUERIES_MAX = 20
-"""The maximum number of queries in one step. The limit matters if few rows can be due, or if the rules have many
-prefixes with few rows each."""
+"""The maximum number of metadata queries in one step of a lifecycle scan. The limit matters if few rows can be due, or
+if the rules have many prefixes with few rows each."""
 
 
 class QueryRunner(Protocol):
@@ -176,7 +177,8 @@ class _LifecycleScanStep:
         return max(1, STEP_ROWS - self._rows)
 
     async def _examine_uploads(self, prefix: str) -> bool:
-        """Examine one page of uploads. Return whether more rows follow under the prefix."""
+        """Apply the lifecycle rules to one page of multipart uploads. Return whether more rows follow under the
+        prefix."""
         at = self._at
         page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left))
         for upload in page.uploads:
@@ -190,7 +192,8 @@ class _LifecycleScanStep:
         return page.next_after is not None
 
     async def _examine_versions(self, prefix: str) -> bool:
-        """Examine one page of versions. Return whether more rows follow under the prefix."""
+        """Apply the lifecycle rules to one page of object versions. Return whether more rows follow under the
+        prefix."""
         at = self._at
         query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._rows_left, with_details=True)
         row_filter = LifecycleFilter(

@@ -82,7 +82,8 @@ def _policy_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
         return
     remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
     written = _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
-    # MinIO's read-write pair grants more than the mode, so it is still reported.
+    # MinIO's two read-write statements grant more than the access mode public-read, so they are still reported as an
+    # exposure.
     reading = _find_minio_statements(written, bucket, _MINIO_READ)
     for statement, raw in zip(rules.policy.statements, written, strict=True):
         if (found := _parse_folder_statement(raw, bucket)) is not None:
@@ -149,7 +150,7 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
         found = "public-read" if raw in of_minio else _parse_mode_statement(raw, bucket)
         if found is None:
             others.append(raw)
-        elif mode != "public-read":  # if the policy has both modes, the more permissive mode wins
+        elif mode != "public-read":  # if the policy has statements for both access modes, the more permissive mode wins
             mode = found
     return mode, others
 

@@ -113,7 +113,7 @@ class BucketAccess:
         Raises Refused: MalformedPolicy; AccessDenied if the policy is public and the bucket blocks public policies, or
         if the caller could not change the policy again. `confirmed` turns that last check off.
         """
-        # Refreshes the cached rules, because no commit follows that would detect stale rules.
+        # This read refreshes the bucket's cached access rules, because no commit follows that would detect stale rules.
         await self.buckets.find(bucket, call)
         policy = await self.accounts.bind_policy(
             await parse_new_policy(self.accounts.meta, document, "bucket", bucket), call

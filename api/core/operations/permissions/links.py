@@ -114,7 +114,7 @@ class Links:
             raise Refused(
                 "InvalidArgument", "the object key of a revocable link cannot begin with a slash, or be . or .."
             )
-        # Derived from the idempotency key, so that a retry gets the same link.
+        # The link's random seed is derived from the idempotency key, so that a retry gets the same link.
         seed = call.idempotency_key("CreateLink", bucket, key, (version, lifetime_s)) or os.urandom(16)
         owner = self._access_key_of(principal), principal.caller.arn
         link = Link(seed[:6].hex(), key, version, *owner, now_s, lifetime_s and now_s + lifetime_s, seed[6:])

@@ -45,7 +45,7 @@ class Tag(_Element, frozen=True):
 
 
 class And(_Element, frozen=True):
-    """Conditions that must all hold."""
+    """The conditions of a replication rule's filter that an object must all meet."""
 
     prefix: str | None = None
     tags: tuple[Tag, ...] = ()
@@ -123,7 +123,7 @@ class Rule(_Element, frozen=True, kw_only=True):
 
     @property
     def scope(self) -> And:
-        """The conditions of the rule, in whichever form they were written."""
+        """The filter conditions of the replication rule, whether they were written as a `Prefix` or as a `Filter`."""
         one = self.filter or Filter(self.prefix)
         return one.and_ or And(one.prefix, () if one.tag is None else (one.tag,))
 
@@ -180,7 +180,8 @@ def parse(document: dict[str, object]) -> Configuration:
 
 
 def encode(configuration: Configuration) -> ReplicationRuleSet:
-    """Encode a configuration for storage, together with its targets and the routes of its enabled rules."""
+    """Encode a replication configuration for storage, together with its targets and the routing entries
+    (`ReplicationRoute`) of its enabled rules."""
     rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
     targets = tuple(sorted({rule.target for rule in rules}))
     routes = tuple(rule.route for rule in rules if rule.status == "Enabled")

@@ -69,7 +69,8 @@ class LinkState(msgspec.Struct, frozen=True):
 
     @property
     def is_verifying_suspect_replicas(self) -> bool:
-        """Whether a verification is running because replicas may be missing or wrong."""
+        """Whether the bucket is being compared with its replication target because replicas there may be missing or
+        wrong."""
         one = self.verification
         return one is not None and one.running and bool(one.cause or one.repair or one.repaired)
 

@@ -29,8 +29,8 @@ _HEADER_KEY_PREFIXES = ("s3:x-amz-", "s3:if-", "s3:requestobjecttag", "s3:object
 headers have no effect on a step."""
 
 _SIGNATURE_KEY = "s3:x-amz-content-sha256"
-"""The one header-derived condition key that steps do inherit, because it describes the signature of the entire
-request."""
+"""The one header-derived condition key that the steps of a transaction inherit from the request, because it describes
+the signature of the entire request."""
 
 
 @dataclass(frozen=True, slots=True)

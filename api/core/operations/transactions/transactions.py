@@ -98,7 +98,7 @@ class _TransactionRun:
             if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
                 return earlier
             if failed_step_number(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
-                # A rule changed before the commit; authorize again to find the step that is denied.
+                # An access rule changed before the commit; authorize again to find the transaction step that is denied.
                 await self._authorize(call)
             raise
 

@@ -183,7 +183,7 @@ async def list_access_keys(request: IamRequest) -> str:
     owner = _key_owner(request)
     await _authorize(request, owner)
     found: tuple[AccessKey, ...] = ()
-    # An external user has no IAM user until the first key is created.
+    # An LDAP or OpenID Connect user has no placeholder IAM user until the user's first access key is created.
     with suppress_refused(*["NoSuchEntity"] if is_external_iam_name(owner.name) else []):
         found = (await request.read(ListAccessKeys(owner))).keys
     keys, end = request.paginate(found, lambda key: key.access_key)

@@ -84,7 +84,7 @@ DOCUMENTS: dict[str, tuple[str, str]] = MINIO_POLICIES | {
         _allow_document("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
     ),
 }
-"""The description and the document of each built-in policy, by policy name."""
+"""The description and the document of each built-in policy, keyed by policy name."""
 
 
 def overrides_built_in(name: str) -> bool:

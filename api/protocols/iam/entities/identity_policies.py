@@ -169,7 +169,8 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
     async def granted_policies(found: EntityFound) -> Sequence[Policy]:
         if found.boundary is None:
             return []
-        # The action pattern `*` does not cover cluster administration, so the entity's own policies are added.
+        # The action pattern `*` does not cover cluster administration, so the entity's own policies also count as
+        # granted by removing its boundary.
         return [ALLOW_ALL_POLICY, *await request.services.authorizer.policies_of(entity, request.call)]
 
     await request.authorize(entity, granted_policies)

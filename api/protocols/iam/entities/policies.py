@@ -35,7 +35,8 @@ async def create_policy(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicy."""
     name = check_name("PolicyName", request.required_parameter("PolicyName"), "policy")
     path, document = check_path(request.parameters.get("Path", "/")), await request.policy_parameter("PolicyDocument")
-    given = [document] if overrides_built_in(name) else []  # may later be attached instead of the built-in policy
+    # The new policy may later be attached instead of the built-in policy of the same name.
+    given = [document] if overrides_built_in(name) else []
     await request.authorize_creation(Entity("policy", request.account, name), path, given)
     description, tags = request.parameters.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)

@@ -81,14 +81,16 @@ class PermissionCollector:
         return names
 
     def record_dependency_on(self, kind: EntityKind, name: str) -> Entity:
-        """Record that creating or changing an entity invalidates these permissions, and return the entity."""
+        """Record that creating or changing an IAM entity invalidates the external user's collected permissions, and
+        return the entity."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))
         return entity
 
     async def _read_policy(self, owner: Entity, inline: str = "") -> Policy | None:
-        """Read and compile a policy, and record that these permissions depend on it.
+        """Read and compile a policy, and record that the external user's collected permissions depend on it.
 
-        Returns None if the policy has just been deleted. The recorded dependency then invalidates these permissions.
+        Returns None if the policy has just been deleted. The recorded dependency then invalidates the collected
+        permissions.
         """
         self.subjects.add(entity_subject(owner))
         with suppress_refused("NoSuchEntity"):

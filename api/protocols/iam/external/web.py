@@ -17,7 +17,8 @@ _UNTRIMMED_CLAIMS_BYTES_MAX = 1200
 """The size of the claims above which a session drops long claims that its policies do not use, to fit into a cookie."""
 
 _USER_BYTES_MAX = 4096
-"""The maximum size of an encoded user. It is small because every request carries the user in its session token."""
+"""The maximum encoded size of an OpenID Connect user's record. It is small because every request carries the record in
+its session token."""
 
 
 async def sign_in(permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
@@ -111,7 +112,8 @@ async def _policies_listed_in_claim(
     value = dict(claims).get(claim.lower(), "")
     text = value if isinstance(value, str) else ",".join(value)
     own = await permissions.list_entity_names("policy")
-    hidden = {name.lower() for name in own}  # IAM ignores case, so an own policy ReadOnly hides built-in readonly
+    # IAM ignores case, so an account's policy ReadOnly hides the built-in readonly.
+    hidden = {name.lower() for name in own}
     known = {name.strip() for name in text.split(",")} & {
         *own,
         *(one for one in MINIO_POLICIES if one.lower() not in hidden),

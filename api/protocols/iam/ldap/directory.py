@@ -91,7 +91,8 @@ class Directory:
     def check_server(self, url: str) -> None:
         """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
         with self._connect_for_search(url) as connection:
-            for base in (*self._ldap.user_bases, *self._ldap.group_bases):  # a wrong base would only give empty results
+            # A wrong search base would only give empty results, not an error.
+            for base in (*self._ldap.user_bases, *self._ldap.group_bases):
                 if not connection.search(base, _BASE, attrlist=[_NO_ATTRIBUTES]):
                     raise directory_unavailable_error(
                         f"the LDAP server {url} has no entry {base}, or ldap.bind_dn is not allowed to read it"
@@ -261,7 +262,7 @@ def _wait_for_result(connection: Any, message_id: int, _timeout_s: float | None 
 
 
 def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
-    """Search the subtree of each base, and return the matching entries by DN."""
+    """Search the subtree of each LDAP search base, and return the matching entries keyed by DN."""
     searches = (connection.search(base, _SUBTREE, condition, [*attributes]) for base in bases)
     return {str(entry.dn): entry for entries in searches for entry in entries}
 

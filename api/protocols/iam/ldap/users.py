@@ -32,10 +32,10 @@ from metaraft.protocol.client import AccessMetadata
 ACTION = "AssumeRoleWithLDAPIdentity"
 
 RECHECK_S = 300.0
-"""How long a user's groups are used before they are read again."""
+"""How long an LDAP user's cached groups are used before they are read from the directory again."""
 
 CONCURRENT_CALLS_MAX = 8
-"""The maximum number of concurrent sign-ins, and also of concurrent lookups.
+"""The maximum number of concurrent LDAP sign-ins, and also of concurrent user lookups in the directory.
 
 The two have separate limiters because unauthenticated clients can cause sign-ins.
 """
@@ -171,7 +171,7 @@ class LdapUsers:
 
     async def _current_lookup(self, user: LdapUser, issued_s: int) -> _CachedLookup:
         lookup = self._lookups.get((user.login, user.dn))
-        # Discard the cached lookup if the user has signed in since then, at another process.
+        # Discard the cached directory lookup if the user has signed in at another API process after that lookup.
         if lookup is None or 0 < lookup.looked_up_s < issued_s - 1:
             lookup = _CachedLookup()
         self._cache_lookup(user, lookup)

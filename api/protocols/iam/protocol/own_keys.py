@@ -41,7 +41,8 @@ def add_own_key_permissions(principal: Principal, facts: ConditionValues) -> Cal
         is_covered = True
     elif principal.session and not principal.external:  # temporary credentials must not create permanent keys
         is_covered = False
-    # A key created through IAM would evade the policy's expiry limit.
+    # An access key created through IAM would evade the limit that the caller's policy sets on key lifetimes
+    # (`svc:durationseconds`).
     is_evading = not calls and "svc:durationseconds" in caller.condition_keys
     if is_evading or not (is_covered and caller.identity_policies):
         return caller

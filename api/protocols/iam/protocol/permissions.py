@@ -19,8 +19,8 @@ from api.core.access.policies.patterns import Glob, Wildcard, split_arn, tokeniz
 from api.core.access.policies.statements import Statement, resource_types
 
 COMPARISONS_MAX = 10_000
-"""The maximum number of full pattern comparisons for one decision, about 0.1 s. A request that needs more is
-refused."""
+"""The maximum number of full resource pattern comparisons for one privilege escalation check, about 0.1 s. A request
+that needs more is refused."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MANY, _ONE = "\x00", "\x01"  # placeholders for `*` and `?` when one pattern is matched against another

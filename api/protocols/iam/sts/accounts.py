@@ -16,8 +16,8 @@ class AccountNumberCache:
     """A cache that maps account numbers to canonical ids."""
 
     def __init__(self, meta: AccessMetadata, operator: str) -> None:
-        """Create the cache. `operator` is the canonical id of the operator's account, which does not belong to any
-        user."""
+        """Create the cache of account numbers. `operator` is the canonical id of the operator's account, which does not
+        belong to any user."""
         self._meta = meta
         self._known = {account_id(operator): operator}
         self._revision = 0

@@ -83,16 +83,18 @@ async def requested_attributes(request: IamRequest) -> SessionAttributes:
     """
     tags, transitive = tuple(request.tags().items()), tuple(request.list_parameter("TransitiveTagKeys"))
     attributes = SessionAttributes(tags, transitive, request.parameters.get("SourceIdentity", ""))
-    # Older API processes would ignore the attributes, and so miss a Deny that tests them.
+    # API processes of older releases would ignore session tags and the source identity, and so miss a Deny that tests
+    # them.
     if attributes.required_actions:
         await request.services.meta.require_level(3, "A session with tags or a source identity")
     return attributes
 
 
 def authorize_own_session(request: IamRequest, *actions: str) -> None:
-    """Check that the caller may create a session with the caller's own permissions.
+    """Check that the caller may create temporary credentials that have the caller's own permissions.
 
-    Raises Refused (AccessDenied) if the caller has temporary credentials, or if a policy denies one of the actions.
+    Raises Refused (AccessDenied) if the caller already has temporary credentials, or if a policy denies one of the
+    actions.
     """
     _require_long_term_credentials(request)
     for action in actions:

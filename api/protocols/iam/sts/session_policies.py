@@ -32,7 +32,7 @@ async def merge_session_policies(request: IamRequest, account: str) -> tuple[str
     if not policies:
         return ()
     if len(policies) == 1 and policies[0].translation and len(policies[0].text) <= SESSION_CHARACTERS_MAX:
-        return (policies[0].text,)  # keep MinIO's text, because its translation may be much longer
+        return (policies[0].text,)  # keep the policy as written for MinIO, because its translation may be much longer
     found = [json.loads(policy.translation or policy.text) for policy in policies]
     if len(found) > 1 and any(each.get("Version") != _VERSION for each in found):
         raise validation_error(f"if a session has several policies, they must all have the Version {_VERSION}")

@@ -36,7 +36,7 @@ groups.
 """
 
 KEY_CACHE_S = 3600.0
-"""How long an issuer's keys are used before they are read again."""
+"""How long an OpenID Connect issuer's cached signing keys are used before they are fetched again."""
 
 KEY_REFETCH_INTERVAL_S = 60.0
 """The minimum interval between fetches of an issuer's keys after a failure, or for tokens with unknown key ids."""

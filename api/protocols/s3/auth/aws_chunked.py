@@ -43,7 +43,8 @@ CHUNK_BYTES_MEAN_MIN = KIB
 chunk but the last, but some clients send smaller chunks."""
 
 PADDING_BYTES_MAX = 16
-"""The maximum number of CR and LF bytes after the end of the body. Some clients send an extra line ending."""
+"""The maximum number of CR and LF bytes after the end of an aws-chunked body. Some clients send an extra line
+ending."""
 
 TRAILER_SIGNATURE = "x-amz-trailer-signature"
 

@@ -33,10 +33,10 @@ from cluster.limits import KIB
 from cluster.text import reject_repeated_fields
 
 POLICY_BYTES_MAX = 20 * KIB
-"""The maximum size of a policy in base64. This is S3's limit for all form fields before the file."""
+"""The maximum size of a form upload's policy in base64. This is S3's limit for all form fields before the file."""
 
 POLICY_DEPTH_MAX = 8
-"""The maximum nesting depth of lists and objects in a policy. A valid policy has 3 levels."""
+"""The maximum nesting depth of JSON lists and objects in the policy of a form upload. A valid policy has 3 levels."""
 
 _EXEMPT = frozenset({"policy", "x-amz-signature", "signature", "awsaccesskeyid", "file"})
 _EXEMPT_PREFIXES = ("x-ignore-", "x-amz-checksum-")
@@ -76,7 +76,7 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class SizeRange:
-    """The allowed sizes of the file in bytes, inclusive."""
+    """The allowed sizes of the uploaded file in a POST policy, in bytes, inclusive."""
 
     minimum: int
     maximum: int
@@ -99,7 +99,7 @@ class SizeRange:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """A parsed policy. `expires_at` is Unix seconds."""
+    """The parsed policy of an HTML form upload. `expires_at` is Unix seconds."""
 
     expires_at: float
     conditions: tuple[Condition, ...]

@@ -13,8 +13,8 @@ from api.runtime.http.messages import Request
 from api.runtime.http.networks import CLIENT_HEADERS
 
 _ATTEMPTS_MAX = 16
-"""The maximum number of header combinations to try. Each attempt computes a signature, and anybody can trigger the
-attempts by sending a wrong signature."""
+"""The maximum number of header combinations to try when guessing what a client signed before a proxy changed the
+request. Each attempt computes a signature, and anybody can trigger the attempts by sending a wrong signature."""
 
 _COMMON_ORIGINAL_VALUES = {
     "accept-encoding": ("identity", "gzip"),  # the AWS SDK for Go signs this header, and Cloudflare replaces it

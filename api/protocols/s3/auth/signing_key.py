@@ -68,9 +68,10 @@ class ChunkKey:
 
 
 class SigningKeyCache:
-    """A cache of signing keys, by digest of secret and scope.
+    """A cache of signing keys, keyed by the digest of the secret and by the credential scope.
 
-    A key is only stored after a signature made with it was verified, so unauthenticated clients cannot evict others.
+    A key is only stored after a signature made with it was verified, so unauthenticated clients cannot evict the keys
+    of other clients.
     """
 
     def __init__(self, capacity: int = _KEYS_MAX) -> None:
@@ -92,7 +93,7 @@ class SigningKeyCache:
 
 
 def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
-    # Hashed, so that the cache does not retain the secret of a deleted key.
+    # The secret is hashed, so that the cache does not retain the secret of a deleted access key.
     return hashlib.blake2s(secret.encode()).digest(), scope
 
 

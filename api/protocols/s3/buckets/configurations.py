@@ -28,8 +28,8 @@ class ConfigurationHandlers:
     buckets: Buckets
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name. Each setting handles the bucket operations that have its query
-        parameter."""
+        """Return the handlers, keyed by S3 operation name. Each bucket setting handles the operations that have its
+        query parameter."""
         table: dict[str, Handler] = {
             row.name: self.report_not_configured for row in OPERATIONS if row.support == "none configured"
         }

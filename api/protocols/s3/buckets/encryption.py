@@ -27,7 +27,7 @@ class EncryptionHandlers:
     rewrites: Rewrites
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {"GetBucketEncryption": self.get, "PutBucketEncryption": self.put, "DeleteBucketEncryption": self.delete}
 
     async def get(self, request: S3Request) -> Response:

@@ -22,7 +22,7 @@ class InventoryHandlers:
     inventories: Inventories
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketInventoryConfiguration": self._get,
             "PutBucketInventoryConfiguration": self._put,

@@ -20,7 +20,7 @@ class LifecycleHandlers:
     lifecycles: Lifecycles
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketLifecycleConfiguration": self._get,
             "PutBucketLifecycleConfiguration": self._put,

@@ -159,7 +159,8 @@ class ListenHandler:
         while not self._feeds.is_stopping:
             try:
                 found = await self._feeds.read_changes(bucket, query, PING_S, call)
-                await call.authorization.reauthorize(call)  # a key or a session may have expired
+                # The caller's access key or session may have expired since the stream began.
+                await call.authorization.reauthorize(call)
                 lines = [await format_change(change) for change in found.changes]
             except Unavailable:
                 await trio.sleep(_RETRY_S)

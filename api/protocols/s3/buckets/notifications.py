@@ -32,7 +32,7 @@ class NotificationHandlers:
     notifications: BucketNotifications
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {"GetBucketNotificationConfiguration": self._get, "PutBucketNotificationConfiguration": self._put}
 
     async def _get(self, request: S3Request) -> Response:
@@ -70,7 +70,7 @@ def _parse_rules(document: xml.Node) -> Iterator[Rule]:
         if not events:
             raise xml.malformed(f"{node.name} must have an Event")
         given = xml.optional_child(node, "Id")
-        # A generated id has the same format as in S3.
+        # A generated notification rule id has the same format as in S3.
         rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()
         yield Rule(rule_id, target, arn, events, tuple(_parse_filters(xml.optional_child(node, "Filter"))), service)
 

@@ -19,7 +19,7 @@ class ReplicationHandlers:
     replications: Replications
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketReplication": self._get,
             "PutBucketReplication": self._put,

@@ -39,7 +39,7 @@ class BatchedPut(msgspec.Struct, frozen=True, array_like=True):
 
 
 type BatchedPutResult = dict[str, str] | str
-"""The result of one PUT in a batch: the response headers on success, or the error code."""
+"""The result of one PUT in a batch upload of small objects: the response headers on success, or the error code."""
 
 
 def parse_batch(body: bytes) -> list[BatchedPut]:

@@ -159,7 +159,8 @@ def apply_response_overrides(
     if caller.kind == "anonymous" and not like_minio:
         raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
     found = [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
-    # A crafted link could otherwise serve any uploaded file as HTML.
+    # Sandbox anonymous responses, because a link with `response-content-type` could otherwise serve any uploaded file
+    # as HTML.
     return [*found, *sandbox_headers(found)] if caller.kind == "anonymous" else found
 
 

@@ -91,7 +91,7 @@ class FormParser:
     def __init__(self, boundary: bytes) -> None:
         self._delimiter = b"\r\n--" + boundary
         self._state: Literal["content", "head", "ended"] = "content"
-        self._matched = 2  # bytes of the delimiter read so far; the body starts as if after a line break
+        self._matched = 2  # bytes of the boundary delimiter matched so far; the body starts as if after a line break
         self._part: Literal["preamble", "field", "file", "other"] = "preamble"
         self._name = ""
         self._value = bytearray()
@@ -216,7 +216,7 @@ class FormParser:
             self._value.clear()
 
     def _count_non_file_bytes(self, count: int) -> None:
-        """Count bytes outside the file, and enforce their limit."""
+        """Count the form's bytes that are not part of the uploaded file, and enforce their size limit."""
         self._left -= count
         if self._left >= 0:
             return

@@ -1,4 +1,5 @@
-"""The Trilith headers that let imports and replication preserve the ids, dates and ETags of versions. Does no I/O."""
+"""The Trilith headers that let imports and replication preserve the original ids, dates and ETags of object versions.
+Does no I/O."""
 
 import re
 from urllib.parse import quote, unquote_plus

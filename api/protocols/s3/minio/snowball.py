@@ -45,8 +45,8 @@ CONCURRENT_PUTS = 64
 syncs."""
 
 CONCURRENT_LARGE_PUTS = 16
-"""The number of concurrently stored files that may need the buffer of a full chunk. It is low enough not to delay other
-requests."""
+"""The maximum number of concurrently stored files of an archive that are large enough to need the buffer of a full
+chunk. It is low enough not to delay other requests."""
 
 _OPTION_HEADER_PREFIX = "x-amz-meta-minio-snowball-"
 _METADATA_RECORD_PREFIX = "minio.metadata."
@@ -148,7 +148,8 @@ class _ArchiveExtractor:
     async def _authorize(self, key: str, member: archives.ArchiveMember, call: Call) -> NewObject[ObjectDescription]:
         request, handlers = self.request, self.handlers
         description = parse_metadata_and_tags(_member_headers(key, member, request.headers), handlers.limits)
-        # Policies were evaluated with the request's tags, so every object must get those tags.
+        # The access policies were evaluated with the request's tags, so every object extracted from the archive must
+        # get those tags.
         tags = check_tags(parse_tagging_header(request.headers.get(_TAGGING, "")) | description.tags, OBJECT_TAGS_MAX)
         context, target = request.context.with_condition_keys(tag_condition_keys(tags)), (request.bucket, key)
         await handlers.authorizer.require("s3:PutObject", *target, call, context)

@@ -48,8 +48,8 @@ KEYS_MAX = 1000
 """The maximum number of entries in one DeleteObjects request, as in S3."""
 
 CONCURRENT_DELETES = 16
-"""The number of entries of one request that are read or committed concurrently. It is low enough not to delay other
-requests."""
+"""The number of entries of one DeleteObjects request that are read or committed concurrently. It is low enough not to
+delay other requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +94,7 @@ class DeleteObjectsHandler:
 
 
 class BulkDeleter:
-    """Authorizes and deletes the entries of one request, and collects their outcomes."""
+    """Authorizes and deletes the objects that one bulk delete request lists, and collects their outcomes."""
 
     def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:
         self.outcomes: dict[DeleteEntry, DeleteOutcome] = {}
@@ -188,7 +188,7 @@ class BulkDeleter:
         self._started_entries[entry] = call.notes
         deletion = _parse_deletion(entry)
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
-        # Use the entry's ETag; the request's If-Match header has no effect.
+        # Policy conditions use the ETag of this DeleteObjects entry; the request's If-Match header has no effect.
         context = request.context.with_condition_keys({"s3:if-match": entry.etag or ()})
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
         name = ObjectName(request.bucket, deletion.key, deletion.which)

@@ -28,7 +28,7 @@ class LockHandlers:
     authorizer: Authorizer
 
     def by_operation(self) -> dict[str, Handler]:
-        """Return the handlers by operation name."""
+        """Return the handlers, keyed by S3 operation name."""
         return {
             "GetObjectLockConfiguration": self._get_configuration,
             "PutObjectLockConfiguration": self._put_configuration,

@@ -55,7 +55,7 @@ class RenameHandler:
         finally:
             # Log the new key; the audit entry's resource is the old key.
             call.notes.objects = [ObjectOutcome(name.key, "", code, "")]
-        call.authorization.confirmed = True  # also holds for a retry, whose first attempt was authorized
+        call.authorization.confirmed = True  # a retry also counts as authorized, because its first attempt was
         written = WriteResult.from_commit((name.bucket, name.key), done.results[0])
         return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)
 

@@ -1,4 +1,4 @@
-"""Handlers for the access control list of an object: GetObjectAcl, PutObjectAcl."""
+"""Handlers for the access control list (ACL) of an object: GetObjectAcl, PutObjectAcl."""
 
 from dataclasses import dataclass
 from functools import partial

@@ -25,16 +25,16 @@ from cluster.containment import log_or_reraise_connection_error
 from cluster.errors import OutcomeUnknown, TrilithError
 
 RESPONSE_DELAY_S_MAX = 10.0
-"""How long to wait for an operation before starting a 200 response. Errors within this time keep their HTTP status.
-Clients time out after 60 s or more without data."""
+"""How long to wait for a slow S3 operation before starting a 200 response. Errors within this time keep their HTTP
+status. Clients time out after 60 s or more without data."""
 
 OPEN_HEADERS_S_MAX = 45.0
 """How long the header section of a slow response may stay open. Some clients limit the total time for the headers even
 while data arrives: 60 s in nginx as a proxy and in minio-go, 300 s in undici."""
 
 KEEPALIVE_S = 5.0
-"""The interval between keep-alive headers or spaces. It must not be too short, because Python's http.client accepts at
-most 100 headers."""
+"""The interval between the keep-alive headers or spaces in the response to a slow operation. It must not be too short,
+because Python's http.client accepts at most 100 headers."""
 
 _XML = ("content-type", "application/xml")
 _KEEPALIVE: Headers = (("x-in-progress", "1"),)
@@ -89,7 +89,7 @@ class SlowOperationResponder:
 
 
 class _RunningOperation:
-    """A running operation and its outcome."""
+    """A slow S3 operation that runs in its own task, and its outcome."""
 
     def __init__(self, work: Work) -> None:
         self._work = work

@@ -177,7 +177,7 @@ class _TreeBuilder:
 
     def __init__(self) -> None:
         self.root: Node | None = None
-        # Open elements with their text pieces, joined once to avoid quadratic time.
+        # The unclosed XML elements with their text pieces, which are joined only once to avoid quadratic time.
         self._open: list[tuple[Node, list[str]]] = []
         self._count = 0
 

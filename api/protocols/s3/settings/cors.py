@@ -72,7 +72,7 @@ def _check_origin_or_header(element: str, text: str) -> None:
         raise _invalid_request_error(f'{element} "{text[:80]}" can not have more than one wildcard.')
     if element == "AllowedOrigin" and not text:
         raise _invalid_request_error("AllowedOrigin can not be empty.")
-    # Empty is allowed, because tools send [""] for no headers.
+    # An empty header name is allowed, because tools send [""] for no headers.
     if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:
         raise _invalid_request_error(f'{element} "{text[:80]}" contains invalid character.')
 
