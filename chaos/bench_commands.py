@@ -58,7 +58,8 @@ from cluster.log import log_only_errors
 from cluster.text import human_bytes
 
 DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
-"""The dimensions that `trilith chaos scaling` can vary, each with the heading of its table's first column."""
+"""The quantities that `trilith chaos scaling` can vary, each with the heading of the first column in its table of
+results."""
 
 _POSITIVE_INT = click.IntRange(min=1)
 _POSITIVE_SECONDS = click.FloatRange(min=0, min_open=True)

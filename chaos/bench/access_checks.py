@@ -89,7 +89,7 @@ async def _add_user(cluster: LocalCluster) -> ConnectionSettings:
 
 
 async def _run_round(cost: CallerTotals, servers: ServerProcesses, seconds: float) -> None:
-    """Run one round of GETs, and add its requests, duration and CPU time to `cost`.
+    """Run one round of GETs, and add its requests, duration and CPU time to the user's totals in `cost`.
 
     This function counts the requests itself, because `measure_throughput` excludes the warm-up requests while the CPU
     time includes them.

@@ -88,7 +88,8 @@ class BulkLoad:
                 file = store_directory(self._config, member) / DATA_FILE
                 shutil.copyfile(self._directory / DATA_FILE, file)
                 with file.open("rb") as copy:
-                    os.fsync(copy.fileno())  # otherwise the first commits would wait for this file to be flushed
+                    # Otherwise the members' first commits would wait for the copied database to be flushed.
+                    os.fsync(copy.fileno())
                 journal.set_term(term, None)
                 journal.reset(index, term)
                 journal.sync()

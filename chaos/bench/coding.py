@@ -84,7 +84,8 @@ async def _measure_redundancy_schemes(
         make = make_put_clients(target, method, size, keys) if method == "PUT" else make_get_clients(target, keys, size)
         figure = await measure_slow_operations(method, size, seconds, [*map(make, range(CLIENTS))], servers)
         target.close()
-        del keys[:-CLIENTS]  # few keys, so reads hit the page cache, where decoding has the largest relative cost
+        # Keeps only a few keys, so that reads hit the page cache, where erasure decoding has the largest relative cost.
+        del keys[:-CLIENTS]
         await trio.sleep(min(_SETTLE_S, seconds))
         return figure
 

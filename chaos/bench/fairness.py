@@ -113,7 +113,7 @@ async def _measure_client_beside_busy_user(
         while (began := trio.current_time()) < until:
             method, key, body = requests[len(latencies) % len(requests)]
             while not await _try_request(connection, method, f"/single/{key}", body, counts):
-                pass  # retries immediately, because a pause would count as latency
+                pass  # retries the request immediately, because a pause would count as latency
             latencies.append(trio.current_time() - began)
             await trio.sleep(PAUSE_S)
         done, refused = msgspec.json.decode(await process.stdout.receive_some())
@@ -128,7 +128,7 @@ async def _measure_client_beside_busy_user(
 
 async def _try_request(connection: Connection, method: str, path: str, body: bytes, counts: Counter[str]) -> bool:
     """Send a request once, and return whether it succeeded. Raises RuntimeError for any error status other than 503."""
-    # A body given as a list is sent without hashing or copying.
+    # The HTTP client sends a body that is given as a list without hashing or copying it.
     status, sent = 503, [body] if len(body) > SMALL_BYTES else body
     with suppress(ConnectionFailed):
         status = (await connection.request(method, path, body=sent, size=len(body), count_only=True)).status

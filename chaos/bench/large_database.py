@@ -49,7 +49,7 @@ INLINE_BYTES = 4 * KIB
 """The size of each object, which is the largest size that is stored in the metadata by default."""
 
 OBJECTS_PER_ENTRY = 400
-"""The number of objects in each log entry."""
+"""The number of objects that each generated Raft log entry writes."""
 
 START_TIMEOUT_S = 300.0
 TERM = 1
@@ -133,7 +133,8 @@ def write_member_files(config: Config, size: int, tail: int, object_bytes: int =
     for other in others:
         shutil.copyfile(store_directory(config, first) / DATA_FILE, store_directory(config, other) / DATA_FILE)
         with (store_directory(config, other) / DATA_FILE).open("rb") as copy:
-            os.fsync(copy.fileno())  # otherwise the first commits would wait for this file to be flushed
+            # Otherwise the members' first commits would wait for the copied database to be flushed.
+            os.fsync(copy.fileno())
     return (
         facts.used_bytes,
         facts.rows,

@@ -22,14 +22,15 @@ HORIZON_S = 10.0
 SAMPLES = 120
 
 GROWTH_MAX = 1.01
-"""The growth factor above which a size counts as still growing.
+"""The growth factor above which a measured size (disk usage, database size or memory) counts as still growing.
 
 Both the peak and the median in the last third of the run must exceed their values in the earlier thirds by this factor.
 The factor is small because a process starts with a lot of memory, so a leak adds only a small share.
 """
 
 PEAK_GROWTH_MAX = 1.2
-"""The growth factor above which a size counts as still growing because of its peak alone, whatever its median."""
+"""The growth factor above which a measured size (disk usage, database size or memory) counts as still growing because
+of its peak alone, whatever its median."""
 
 
 class Report(msgspec.Struct):
@@ -74,7 +75,8 @@ async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Repor
 
 
 def evaluate_growth(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
-    """Build the report from samples of the sizes in bytes. The number of samples must be a multiple of three."""
+    """Build the report from samples of disk usage, database size and memory, in bytes. The number of samples must be a
+    multiple of three."""
     thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
     peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
     growing = [name for name in peaks if _is_growing([[one[name] for one in third] for third in thirds])]

@@ -232,7 +232,8 @@ class _SnapshotBenchmark:
         path = f"/buckets/{bucket.bucket}/snapshots"
         for snapshot in (await self._call_rest_api("GET", path))["snapshots"]:
             await self._call_rest_api("DELETE", f"{path}/{snapshot['label']}")
-        with trio.move_on_after(_WAIT_S_MAX):  # no chunk is deleted for minutes, until all references are removed
+        # No chunk is deleted for minutes, until the references to all chunks have been removed.
+        with trio.move_on_after(_WAIT_S_MAX):
             while await self.count_replicas():  # noqa: ASYNC110 - polls the state of other processes
                 await trio.sleep(1)
 

@@ -167,7 +167,8 @@ async def _run_work_under_load(
             make_put_clients(target, "small", SMALL_BYTES, stored)(number),
             make_get_clients(target, stored, SMALL_BYTES)(number),
         )
-        while work is None:  # exits without cancellation, because the last request may be the slowest
+        # The client is not cancelled when the background work ends, because its last request may be the slowest.
+        while work is None:
             for method, operation in (("PUT", put), ("GET", get)):
                 began = trio.current_time()
                 await operation()

@@ -52,7 +52,7 @@ class ErasureCodingWorkload:
         )
 
     async def run(self) -> None:
-        """Store, read and delete objects until cancelled."""
+        """Store, read and delete erasure-coded objects until cancelled."""
         for number in itertools.count(PERMANENT_OBJECTS):
             with suppress(ConnectionFailed):
                 await self._put(number)

@@ -41,7 +41,7 @@ class CorruptedReplica(NamedTuple):
             ):
                 return False
             if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack_path(pack, ".index").exists():
-                return True  # the daemon may still be appending to this pack
+                return True  # the chunk daemon may still be appending to this pack file
             # After a restart, a daemon tracks only the records that it can still find in the pack.
             return any(one.offset == start for one in read_pack_contents(Disk(), layout, pack, found.st_size).records)
         except FileNotFoundError:

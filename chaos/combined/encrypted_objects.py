@@ -36,7 +36,7 @@ class EncryptionWorkload:
         self._connection = Connection(site.access())
         self._random = Random(f"{site.seed} encrypted")
         self._possible_contents: dict[Name, set[bytes]] = {}
-        # By key, the contents of unacknowledged writes that may still take effect.
+        # The contents of unacknowledged writes that may still take effect, keyed by object name.
         self._unacknowledged_contents: dict[Name, set[bytes]] = {}
 
     async def store(self) -> None:

@@ -36,7 +36,8 @@ class ExpirationWorkload:
         self._site = site
         self._random = Random(site.seed)
         self._connection = Connection(site.access())
-        self._expected: dict[str, int] = {}  # expected GET status, for each key whose writes were all acknowledged
+        # Maps each key whose writes were all acknowledged to the HTTP status that a GET must return.
+        self._expected: dict[str, int] = {}
 
     async def create_bucket_with_rule(self) -> None:
         """Create the bucket and set its lifecycle rule."""

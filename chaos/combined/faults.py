@@ -21,13 +21,13 @@ type InjectFault = Callable[[ClusterUnderTest, Random], Awaitable[None]]
 """A function that injects one fault into the cluster under test, using the given random generator."""
 
 ALL_MEMBERS_SHARE = 0.1
-"""The share of kills that hit all members simultaneously."""
+"""The fraction of kill faults that kill all metadata members simultaneously."""
 
 LONG_OUTAGE_SHARE = 0.05
 """The share of killed chunk daemons that stay down long enough for their replicas to be recreated on other disks."""
 
 DISK_ERROR_TIMEOUT_S = 20.0
-"""The time within which a process must notice a failed system call."""
+"""The time within which a process must notice that a system call failed because of an injected disk error."""
 
 
 async def inject_kill(site: ClusterUnderTest, rng: Random) -> None:

@@ -65,7 +65,7 @@ class ImportWorkload:
         """Import the version history of one key after another, until cancelled."""
         for number in itertools.count():
             key, (oldest, *newer) = f"{number:06d}", self._generate_versions()
-            # A delayed retry must not recreate the version after it has expired.
+            # The condition keeps a delayed retry of this write from recreating the object version after it has expired.
             await self._write(key, oldest, "if-none-match: *\r\n")
             if number < SNAPSHOTS:
                 await self._send_with_retries(

@@ -34,7 +34,7 @@ class ObjectLockWorkload:
     def __init__(self, site: WorkloadCluster) -> None:
         self._site = site
         self._connection = Connection(site.access())
-        self._bodies: dict[str, bytes] = {}  # expected content by the URL of the version
+        self._bodies: dict[str, bytes] = {}  # maps the URL of each locked object version to its expected content
 
     async def store(self) -> None:
         """Create the bucket with object lock, and store all objects."""

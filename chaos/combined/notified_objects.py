@@ -42,8 +42,10 @@ class NotificationWorkload:
         self._rejected_share = rejected_share
         self._sent: set[str] = set()
         self._awaited: set[str] = set()
-        self._written: dict[str, list[str]] = defaultdict(list)  # the ETags of acknowledged writes, by key
-        # For each key, the events' sequencers by ETag, in order of arrival.
+        # Maps each object key to the ETags of its acknowledged writes.
+        self._written: dict[str, list[str]] = defaultdict(list)
+        # For each object key, maps the ETag in each received event to the event's S3 `sequencer` value, in order of
+        # arrival.
         self._arrived: dict[str, dict[str, str]] = defaultdict(dict)
 
     @property
@@ -73,7 +75,7 @@ class NotificationWorkload:
     async def check(self, timeout_s: float, report: Callable[[str], object]) -> None:
         """Wait for the events of all acknowledged writes, and report each violation."""
         with trio.move_on_after(timeout_s):
-            while self._awaited:  # noqa: ASYNC110 - polls only once, at the end of a run
+            while self._awaited:  # noqa: ASYNC110 - this polling loop runs only once, at the end of a run
                 await trio.sleep(_RETRY_S)
         for violation in self._find_violations():
             report(violation)

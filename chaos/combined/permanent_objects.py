@@ -22,8 +22,8 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
 
 OBJECTS = 1500
-"""The number of permanent objects. It is large enough that chance alone does not change a disk's share by 10 %, which
-would be 4.7 standard deviations with five disks."""
+"""The number of objects that are stored before the faults and never changed. It is large enough that chance alone does
+not change a disk's share of the replicas by 10 %, which would be 4.7 standard deviations with five disks."""
 
 OBJECT_BYTES = 5000
 """The size of each permanent object. It is too large to be stored inline (`limits.inline_bytes`)."""

@@ -119,7 +119,7 @@ async def _wait_until_safe_to_wipe(site: ClusterUnderTest, name: str) -> bool:
                 if not site.undetected_corrupt_replicas() and await _has_all_chunks_on_other_disks(site, name):
                     return True
             except TrilithError:
-                pass  # the members may have a fault at the same time; try again
+                pass  # the metadata members may be suffering another injected fault, so retry the check
             await trio.sleep(1)
     return False
 

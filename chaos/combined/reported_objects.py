@@ -73,7 +73,7 @@ class InventoryWorkload:
             await self._write()
         if state["error"]:
             self._site.record_violation(f"an inventory report of the bucket {_BUCKET} failed: {state['error']}")
-        # A delayed request may have started another report.
+        # Compares the report ids, because a delayed request may have started another inventory report.
         elif state["last"]["id"] == msgspec.json.decode(started.body)["id"]:
             listed = await self._read_report_keys(state["last"]["manifest"])
             if listed != sorted(set(listed)) or not needed <= set(listed) or max(listed, default="") > first_later:

@@ -69,8 +69,8 @@ FIRST_WRITES_S_MAX = 120.0
 wait."""
 
 WRITE_RESUME_TIMEOUT_S = 30.0
-"""How long to wait for an acknowledged write after a fault, before injecting the next fault of that kind. The wait is
-limited because faults of other kinds may still block writes."""
+"""How long to wait for an acknowledged write after a fault, before injecting the next fault of the same kind. The wait
+is limited because faults of other kinds may still block writes."""
 
 FAULT_TIMEOUT_S = 2500.0
 """The timeout after which a fault counts as stuck. It allows for the slowest fault, which waits for repairs and then
@@ -134,7 +134,9 @@ async def run(
                 loading.cancel_scope.cancel()
             harness.say("waiting for the cluster to recover")
             await wait_recovered(site)
-            await reported.check()  # comes first, because a running inventory report would change the usage
+            # Runs before the other checks, because an inventory report in progress would change the bucket's usage
+            # counters.
+            await reported.check()
             await check_usage_matches_listing(site)
             for objects in (permanent, shared, expiring, locked, imported, *large, encrypted, backups):
                 await objects.check()

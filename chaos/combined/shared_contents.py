@@ -22,7 +22,8 @@ from chunkd.store.contents import Replica, list_replicas
 from cluster.limits import CHUNK_BYTES
 
 SIZES = (5_000,) * 8 + (65_536, 70_000) * 2 + (200_000, 200_000, 1_000_000, CHUNK_BYTES + 5_000)
-"""The sizes of the shared contents. None of them is stored inline, and the largest has two chunks."""
+"""The sizes of the object contents that all clients share. No content is stored inline in the metadata, and the largest
+has two chunks."""
 
 CLIENTS = 4
 KEYS = 5

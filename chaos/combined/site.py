@@ -76,7 +76,7 @@ EXIT_POLL_S = 0.2
 RETRY_S = 1.0
 RETRIES_MIN = 60
 """The minimum number of retries that must fit into an operator command's timeout. The pause between retries starts at
-`RETRY_S` and doubles, but stays short enough for this number."""
+`RETRY_S` and doubles, but is capped so that this many retries fit."""
 
 
 @dataclass(eq=False)
@@ -130,8 +130,8 @@ class ClusterUnderTest:
     """The number of disks that may still be wiped. It is limited during a drain, because repairing lost replicas has
     priority over the drain."""
     overdue_commands: int = 0
-    """The number of operator commands that have used half of their timeout. No new fault starts while this is above
-    0."""
+    """The number of running operator commands that have used half of their timeout. No new fault starts while this
+    number is above 0."""
     _busy: Counter[Hashable] = field(default_factory=Counter)
     _rests_until: dict[Hashable, float] = field(default_factory=dict)
 

@@ -100,7 +100,8 @@ class FileSystemModel:
 
     @property
     def last_change_number(self) -> int:
-        """The number of the latest change. Read it when a sync begins, and pass it to `sync` when the sync returns."""
+        """The sequence number of the latest change to any file. Read it when an fsync begins, and pass it to `sync`
+        when the fsync returns."""
         return self._number
 
     def __contains__(self, path: PurePath) -> bool:
@@ -199,10 +200,10 @@ class FileSystemModel:
             yield CrashOutcome(kept, torn)
 
     def state_key(self, outcome: CrashOutcome) -> object:
-        """Return a hashable key for the file state after a crash with this outcome.
+        """Return a hashable key that identifies the state of the files after a crash with this outcome.
 
-        The key consists of the versions of the durable content and the outcome, so it can be compared across different
-        points of the recording.
+        The key consists of the outcome and the version counters of the files' durable content, so keys from different
+        points of the strace recording can be compared.
         """
         files = tuple((number, file.version) for number, file in enumerate(self._files) if file.version)
         return self._names_version, files, outcome

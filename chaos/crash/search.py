@@ -300,7 +300,8 @@ class CrashStateSearch:
         self._results_by_state: dict[object, RecoveredState] = {}
 
     def count_states(self) -> int:
-        """Return the total number of crash states."""
+        """Return the total number of file states that a crash could leave during the recorded run, as enumerated by
+        this search."""
         return sum(1 for _ in self._iterate_crash_states(Report()))
 
     def run(

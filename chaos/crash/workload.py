@@ -69,7 +69,7 @@ async def run(config: Config, operations: int, marks: int) -> None:
 
     async def write(bucket_id: int, remaining: Iterator[int]) -> None:
         for operation in remaining:
-            # A refused command also gets a Raft log entry, so it counts as acknowledged.
+            # A refused metadata command gets a Raft log entry like a successful one, so it counts as acknowledged.
             with contextlib.suppress(Refused):
                 await client.commit(
                     make_command(operation, bucket_id), key=idempotency_key_of(operation), deadline=request_deadline()

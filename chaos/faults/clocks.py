@@ -137,7 +137,8 @@ def _check_state_time_step(harness: Harness[ClusterProcesses], before: _LeaderPo
         harness.record_violation(
             f"the metadata's clock (state time) ran backwards by {-advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
         )
-    # A jump ahead is allowed after a restart of all members, because the first leader then starts from its own clock.
+    # The metadata's clock may jump ahead after a restart of all members, because the first leader then starts from its
+    # own wall clock.
     if advanced_ms > 2 * passed_ms + slack_ms and harness.run.target != "restart":
         harness.record_violation(
             f"the metadata's clock (state time) jumped ahead by {advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"

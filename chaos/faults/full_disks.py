@@ -242,7 +242,8 @@ class _FullDiskInjector:
             try:
                 await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
                 if number % 2 == 0:
-                    # If the leader transfer fails, this round fills a follower's disk.
+                    # If the leadership cannot be transferred to the member whose disk will be filled, the test
+                    # continues with that member as a follower.
                     with suppress(Unavailable, OutcomeUnknown):
                         await operator.transfer_leadership(slot)
                 began = trio.current_time()

@@ -31,7 +31,8 @@ CLOCK_JUMPS_S = (3600.0, -3600.0, 900.0, -900.0)
 """The offsets in seconds by which clock faults shift a wall clock."""
 
 MISSED_MAX = 20
-"""The number of consecutive faults that may miss their target before the run fails."""
+"""The number of consecutive faults that may miss their target (for example, hit a member that has just lost the
+leadership) before the run fails."""
 
 FAULT_TIMEOUT_S = 300.0
 """The timeout after which a fault counts as stuck. It allows for the slowest fault, which includes a pause and several
@@ -294,7 +295,8 @@ async def check_history(harness: Harness[Any]) -> None:
 
 
 async def repeat_fault_until_effective(inject: InjectRound, number: int, run: RunResult) -> tuple[float, bool]:
-    """Repeat a fault until it hits its target. Return the time at which it began, and False if it was skipped.
+    """Repeat a fault until it hits the intended process. Return the time at which the fault began, together with a flag
+    that is False if the fault was skipped.
 
     Raises RuntimeError after `MISSED_MAX` misses.
     """

@@ -52,7 +52,8 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
         leader = await harness.members.wait_for_leader()
     [victim] = harness.choose_victims(harness.run.target, leader.name, number)
     if victim == leader.name and not await _read_directly(harness, leader, harness.load.keys_in_use()[0]):
-        return None  # the fault missed: the member lost the leadership, or direct reads cannot reach it
+        # The pause does not count: the member lost the leadership, or reads sent directly to it cannot reach it.
+        return None
 
     async def measure_silence() -> None:
         harness.run.add_sample(SILENCE_SAMPLE, silence := await harness.wait_for_writes_to_resume(began))

@@ -139,7 +139,7 @@ class FrameFuzzer:
         self._names = (*["api-1"] * 12, "steward-1", *others)
 
     async def prepare(self, number: int) -> None:
-        """Do nothing, because frames need no resources on the server."""
+        """Do nothing, because fuzzed RPC frames need no resources to be created on the server."""
 
     def generate_case(self, number: int) -> FrameCase:
         """Generate the frame with this case number.
@@ -209,8 +209,8 @@ class FrameFuzzer:
         return encode(value), []
 
     async def send(self, cases: Sequence[FrameCase]) -> BatchOutcome:
-        """Send cases on one connection: first the calls that must get a response, then the frames that may close the
-        connection."""
+        """Send fuzzed RPC frames on one connection: first the calls that must get a response, then the frames that may
+        close the connection."""
         sent, first = BatchOutcome(), cases[0]
         random = Random(first.frame)
         calls = {case.awaited_request_id for case in cases if case.awaited_request_id is not None}

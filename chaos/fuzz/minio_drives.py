@@ -90,7 +90,7 @@ class DriveFuzzer:
         self._expected = {subject: self._read_as_import(*subject) for subject in {*self._subjects.values()}}
 
     def collect_failures(self) -> list[str]:
-        """Return no failures, because `send` already detects all of them."""
+        """Return an empty list, because `send` already detects every failure of the code under test."""
         return []
 
     def memory_by_process(self) -> dict[str, int]:
@@ -98,7 +98,7 @@ class DriveFuzzer:
         return {"the fuzzer process": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB}
 
     async def prepare(self, number: int) -> None:
-        """Do nothing, because the cases need no preparation."""
+        """Do nothing, because the fuzz cases for MinIO's files need no preparation."""
 
     def generate_case(self, number: int) -> CorruptFileCase:
         """Generate a case that corrupts one file in the same way on one drive or on all drives."""
@@ -118,7 +118,8 @@ class DriveFuzzer:
         )
 
     async def send(self, cases: Sequence[CorruptFileCase]) -> BatchOutcome:
-        """Apply each case, and read the object or the settings that the corrupt file belongs to."""
+        """For each fuzz case, write its corrupt file to the drives, and read the object or the settings that the file
+        belongs to."""
         sent = BatchOutcome()
         for case in cases:
             await trio.lowlevel.checkpoint()
@@ -130,7 +131,7 @@ class DriveFuzzer:
         return sent
 
     def simpler_variants(self, case: CorruptFileCase) -> Iterator[CorruptFileCase]:
-        """Yield variants of the case that each leave one more drive intact."""
+        """Yield simpler variants of a fuzz case, each of which corrupts the file on one drive fewer."""
         for at in case.contents:
             yield case._replace(contents={other: raw for other, raw in case.contents.items() if other != at})
 

@@ -14,7 +14,8 @@ from cluster.limits import KIB, MIB
 from cluster.text import plural_with_commas
 
 WARM_UP_SHARE = 0.25
-"""The share of the cases that count as warm-up, during which caches fill. Memory growth is measured after them."""
+"""The fraction of the fuzz cases that count as warm-up, during which the servers' caches fill. Memory growth is
+measured after the warm-up."""
 
 DEADLINE_S = 60.0
 """The servers' deadline for metadata requests. It is long, so that a busy machine causes no 503."""
@@ -60,7 +61,7 @@ class Fuzzer[C](Protocol):
         """Generate the test case with this number. The same seed and number always produce the same case."""
 
     async def send(self, cases: Sequence[C]) -> BatchOutcome:
-        """Send cases on one connection, and wait for the responses."""
+        """Send fuzz cases to the server on one connection, and wait for the responses."""
 
     def simpler_variants(self, case: C) -> Iterator[C]:
         """Yield simpler variants of a failing case, the simplest first."""
@@ -71,7 +72,7 @@ class Fuzzer[C](Protocol):
 
 PREPARE_EVERY = 1000
 CASES_PER_CONNECTION = 20
-"""The number of cases that are sent on one connection."""
+"""The number of fuzz cases that are sent on one connection."""
 
 
 @dataclass
@@ -173,9 +174,10 @@ async def run[C](
 
 
 async def _shrink_failing_cases[C](fuzzer: Fuzzer[C], servers: ServerMonitor, batches: list[list[C]]) -> list[C]:
-    """Shrink a failure to the fewest and smallest cases that still reproduce it, within a time limit.
+    """Reduce the fuzz cases that caused a failure to the fewest and smallest cases that still reproduce it, within a
+    time limit.
 
-    Returns the first batch if no batch reproduces the failure.
+    Returns the first batch of cases if no batch reproduces the failure.
     """
     smallest = batches[0]
 

@@ -136,7 +136,9 @@ class Connection:
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, httptools.HttpParserError) as error:
             self.close_nowait()
             raise ConnectionFailed(f"{method} {path}: {error!r}") from error
-        except BaseException:  # also on cancellation, or the next request would read this request's response
+        # Also closes the connection on cancellation, because the next request would otherwise read this request's
+        # response.
+        except BaseException:
             self.close_nowait()
             raise
 

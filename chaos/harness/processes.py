@@ -65,7 +65,7 @@ class ClusterProcesses:
                 folder, dataclasses.replace(shape or ClusterOptions(), port=port, admin_port=admin_port)
             )
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        # Configuration file by node name, for nodes that do not use cluster.toml.
+        # Maps the name of each node that does not use cluster.toml to its configuration file.
         self.config_files: dict[str, Path] = {}
         self._wrap = wrap or {}
         self._starts = itertools.count(1)
@@ -78,7 +78,8 @@ class ClusterProcesses:
 
     @property
     def _node_names(self) -> list[str]:
-        return [node.name for node in self.config.nodes]  # not cached, because callers may add nodes before the start
+        # Not cached, because callers may add nodes before they start the cluster.
+        return [node.name for node in self.config.nodes]
 
     def __enter__(self) -> Self:
         try:

@@ -92,7 +92,7 @@ class BankWorkload:
         self._progress = progress
         self._random = Random(f"{seed} bank")
         self._numbers = itertools.count(INITIAL_VALUE + 1)
-        self._contents: dict[str, _AccountContent] = {}  # every content that a client has sent, by ETag
+        self._contents: dict[str, _AccountContent] = {}  # every account content that a client has sent, keyed by ETag
         self._snapshots: list[_Snapshot] = []
         self._coin = INITIAL_VALUE  # the number in the key of the coin (the renamed object), as last seen
 
@@ -196,7 +196,7 @@ class BankWorkload:
     async def _send_and_record_write(
         self, write: Transaction, connection: Connection, method: str, target: str, body: bytes, headers: str
     ) -> None:
-        """Send a write for the first time, and record its outcome."""
+        """Send the first attempt of a write transaction, and record its outcome in the history."""
         self.history.append(write)
         response = await self._send(connection, method, target, body, headers)
         if response.status == 503 and b"OutcomeUnknown" not in response.body:

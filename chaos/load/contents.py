@@ -78,7 +78,8 @@ class ContentRegistry:
         return values.setdefault(etag, len(values) + 1)
 
     def value_number(self, key: str, etag: str) -> int | None:
-        """Return the number of the key's value with this ETag, or None if that value was never sent to the key."""
+        """Return the number that identifies the content with this ETag in the key's history, or None if no client has
+        sent that content to the key."""
         return self._values.get(key, {}).get(etag)
 
     def size(self, etag: str) -> int:

@@ -81,7 +81,8 @@ def _next_states(ordered: Sequence[Operation], ends: Sequence[float], done: int,
         limit = min(limit, ends[index])
         candidates.append(index)
     found: list[tuple[int, int]] = []
-    reachable = {value}  # unacknowledged writes are skipped if their value is already in this set
+    # An unacknowledged write is not tried as the next operation if its value is already in this set.
+    reachable = {value}
     for index in candidates:
         operation = ordered[index]
         after = done | 1 << index

@@ -94,7 +94,8 @@ class ClientLoad:
         self._keys = [self._new_key() for _ in range(keys)]
         self._used: dict[str, int] = {}
         self._contents = ContentRegistry()
-        self._last_seen: dict[str, tuple[str, int]] = {}  # by key, the ETag and value number that a client saw last
+        # Maps each key to the ETag and value number that a client saw last.
+        self._last_seen: dict[str, tuple[str, int]] = {}
         self._last_read = 0.0  # time at which `read_back_all_keys` last read a key
 
     def _new_key(self) -> str:
@@ -328,7 +329,8 @@ class ClientLoad:
             self.history.violations.append(f"LIST {group} returned keys that were never written: {sorted(unknown)}")
         for operation in reads:
             if page is None or (page.has_more and operation.key not in found):
-                self.history.discard_operation(operation)  # no response, or the page ended before this key
+                # The listing says nothing about this key: there was no response, or the page ended before the key.
+                self.history.discard_operation(operation)
             else:
                 self._record_read_result(operation, "LIST", found.get(operation.key))
 

@@ -17,11 +17,12 @@ import msgspec
 from cluster.text import plural
 
 SILENCE_SAMPLE = "silence_s"
-"""The name of the sample that holds the seconds from each fault until the acknowledgement of a write that began after
-the fault."""
+"""The name of the series in `RunResult.samples` that holds the seconds from each fault until the acknowledgement of a
+write that began after the fault."""
 
 GAP_SAMPLE = "gap_s"
-"""The name of the sample that holds the longest time without an acknowledged write between each fault and the next."""
+"""The name of the series in `RunResult.samples` that holds the longest time without an acknowledged write between each
+fault and the next."""
 
 
 class RunResult(msgspec.Struct, kw_only=True):
@@ -53,7 +54,7 @@ class RunResult(msgspec.Struct, kw_only=True):
     samples: dict[str, list[float]] = {}
 
     def add_sample(self, name: str, value: float) -> None:
-        """Add a value to the named sample, rounded to four decimal places."""
+        """Append a value to the named series of measurements, rounded to four decimal places."""
         self.samples.setdefault(name, []).append(round(value, 4))
 
     def increment_count(self, what: str, more: int = 1) -> int:
@@ -170,7 +171,7 @@ def _summarize_group(runs: Sequence[RunResult]) -> RunSummary:
 
 
 def compute_quantiles(name: str, values: Sequence[float]) -> SampleQuantiles:
-    """Compute the quantiles of a sample. `values` must not be empty."""
+    """Compute the quantiles of a series of measurements. `values` must not be empty."""
     ordered = sorted(values, reverse=name.endswith("_share"))  # sorted from best to worst
     at = [ordered[max(0, -(-len(ordered) * percent // 100) - 1)] for percent in (50, 99)]
     return SampleQuantiles(count=len(ordered), p50=at[0], rare=at[1], worst=ordered[-1])

@@ -156,7 +156,7 @@ class _Measurement:
         for work, request in (("PUT", put), ("GET", get)):
             with self._measure(work, "request", len(self._keys)):
                 await self._for_all_keys(request)
-        await trio.sleep(1)  # lets the late acknowledgements arrive
+        await trio.sleep(1)  # waits for the chunk daemons' acknowledgements that arrive after a write has returned
 
     async def _measure_steward_tasks(self, meta: MetadataClient, nodes: Nodes) -> None:
         timings, chunks = self._site.world.config.timings, len(self._keys)
@@ -175,7 +175,8 @@ class _Measurement:
         horizon, tally = Horizon(0), GarbageRoundCounts()
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measure("garbage collection", "chunk", chunks):
-            for name in ("first", "second"):  # the first round only removes the references
+            # Two garbage collection rounds are needed, because the first only removes the chunk references.
+            for name in ("first", "second"):
                 # Creates a later revision, so that the garbage collection horizon can advance past the deletions.
                 await _commit(meta, CreateBucket(name, "owner", SCHEME))
                 horizon.add_sample(meta.state_time_ms, self._site.state.revision())

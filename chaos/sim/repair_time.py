@@ -128,7 +128,8 @@ class _DiskLossRun:
         first_at, busy_s = self._added_at[0], self._busy_s()
         if not await self._wait_for_copies(files := len(self._added_at) + len(self._lacking)):
             return
-        # The first copies started `COMMIT_INTERVAL_S` before they were committed.
+        # The first replica copies started `COMMIT_INTERVAL_S` before they were committed to the metadata, so that
+        # interval is added.
         took_s = trio.current_time() - first_at + COMMIT_INTERVAL_S
         links = [link for host in self._hosts for link in (host.inbound, host.outbound)]
         self.result = RepairTime(

@@ -24,8 +24,8 @@ from cluster.limits import KIB
 from metaraft.snapshot.log_retention import RetentionLimits
 
 STEP_S = 5.0
-"""The length of each phase. It is long enough for clients to write more than the retained log tail, and for two log
-compactions."""
+"""The length of each phase of the absent-member scenario. It is long enough for clients to write more Raft log than the
+members always retain, and for two log compactions."""
 
 TIMEOUT_S = 30.0
 

@@ -26,7 +26,7 @@ from cluster.limits import CHUNK_BYTES, MIB, Timings
 SECONDS = 20.0
 DEADLINE_S = 2.0
 CONCURRENT_COPIES = 24
-"""The number of concurrent copies. It is more than a busy disk can serve before their deadline."""
+"""The number of concurrent background copies of chunks. It is more than a busy disk can serve before their deadline."""
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:

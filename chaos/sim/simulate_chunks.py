@@ -29,7 +29,7 @@ OPERATIONS = 20_000
 """The number of client operations in one seed. They take about three virtual minutes."""
 
 SETTLE_S = 3000.0
-"""The time within which every chunk must be where it belongs after the faults stop.
+"""The time after the faults stop within which every chunk must be on the disks that placement selects.
 
 It is long because a daemon that has failed often is avoided for up to ten minutes, whatever the other timings are.
 """

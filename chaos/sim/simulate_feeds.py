@@ -39,8 +39,8 @@ OPERATIONS = 1500
 """The number of client operations in one seed. They take about one simulated minute."""
 
 SETTLE_S = 90
-"""The time within which the targets must catch up after the faults stop. It is far longer than a pause plus a lease
-timeout."""
+"""The time within which the notification targets must receive all changes after the faults stop. It is far longer than
+a steward's pause plus a lease timeout."""
 
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=DAY_MS / 1000, feed_retention_s=5.0)
 _SUBSCRIBERS = {bucket: (Subscriber("one"), Subscriber("two", blocks=bucket == "plain")) for bucket in BUCKETS}

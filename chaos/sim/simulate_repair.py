@@ -100,8 +100,10 @@ class _RepairScenario:
         self._repaired_by_steward = Counter[str]()  # files that each steward has repaired since the last disk loss
         self._missing_files: set[bytes] = set()  # files that the current repair has yet to recreate
         self._urgent: set[bytes] = set()  # missing files of the chunks that lack at least two files
-        self._first_urgent: set[bytes] = set()  # the urgent files at the time of the disk loss
-        self._ahead = Counter[str]()  # non-urgent files that each steward repaired while urgent files were waiting
+        # The missing files of the chunks that lacked at least two files at the time of the disk loss.
+        self._first_urgent: set[bytes] = set()
+        # For each steward, how many other files it repaired while chunks that lack two or more files were waiting.
+        self._ahead = Counter[str]()
         # Pairs of (scan number, slice of the key space) that have finished.
         self._ended: set[tuple[int, int | None]] = set()
         self._progress = RepairProgress(b"", "counting", 0, 0)
@@ -278,7 +280,7 @@ class _RepairScenario:
 
             for ids in batched(POOL[: FILES // scheme.disks], 50, strict=False):
                 await uploader.upload(ids, scheme, partial(build, ids))
-            await trio.sleep(1)  # lets the late acknowledgements arrive
+            await trio.sleep(1)  # waits for the chunk daemons' acknowledgements that arrive after a write has returned
 
     async def _run_steward(self, process: Process) -> None:
         meta = _CommitObservingClient(

@@ -17,8 +17,8 @@ from cluster.errors import TrilithError
 from metaraft.raft.membership import AddLearner, Change, Membership, PromoteLearner, RemoveSlot
 
 MACHINES = 8
-"""The number of machines. Each slot is used only once, so this limits the initial members plus all members that a seed
-adds."""
+"""The number of simulated machines. Each machine joins the cluster at most once, so this limits the initial members
+plus all members that a seed adds."""
 
 INITIAL_SIZES = (1, 1, 3, 3, 5)
 """The initial cluster sizes from which a seed picks. A repeated size is picked more often."""

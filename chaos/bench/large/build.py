@@ -168,7 +168,8 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
         for number in chunks:
             rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)
         assert isinstance(first.body, Parts)
-        # Overwrites the first object's chunk row too, because it may not list a disk that acknowledged the PUT late.
+        # Also overwrites the chunk row of the object that was stored through the S3 API, because that row may omit a
+        # disk that acknowledged the PUT late.
         rows.put(chunk_key(bucket.space, scheme, first.body.parts[0].chunks[0].chunk_id), chunk)
         counters.add_usage(bucket, first.owner, OBJECT_BYTES * len(versions), len(versions))
         counters.flush()

@@ -40,7 +40,8 @@ async def _replace_member(site: LargeCluster) -> int:
     """Delete a follower's folder and replace that member, so that the new member copies the database."""
     config = site.roles.config
     found = min(await site.member_statuses(), key=lambda one: (not one.is_learner, one.role == "leader"))
-    node = find_member_config(config, found.name)  # prefers a learner, which an interrupted replacement leaves behind
+    # Prefers a learner (non-voting member), which an interrupted member replacement leaves behind.
+    node = find_member_config(config, found.name)
     site.member_being_replaced = node.name
     site.roles.kill(node.name)
     shutil.rmtree(config.path(node.directory))

@@ -119,7 +119,7 @@ def _accepts_objects(store: Store, process: subprocess.Popen[bytes], folder: Pat
     if not _is_port_open(store, process, folder):
         return False
     with S3Client(store.access) as client:
-        with suppress(TrilithError):  # an earlier attempt may have created the bucket
+        with suppress(TrilithError):  # an earlier call of this function may already have created the bucket
             client.send_bytes("PUT", f"/{BUCKET}", b"", {}).body()
         with suppress(TrilithError):
             client.send_bytes("PUT", f"/{BUCKET}/ready", bytes(100_000), {}).body()

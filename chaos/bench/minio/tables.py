@@ -1,6 +1,6 @@
-"""Defines and measures the tables of `trilith chaos minio`.
+"""Defines and runs the benchmark comparisons of `trilith chaos minio`. Each comparison is printed as one table.
 
-All stores of a table keep running throughout, and receive load one after the other in each round.
+All object stores in a comparison keep running throughout, and receive load one after the other in each round.
 """
 
 import tempfile
@@ -18,9 +18,10 @@ from chaos.bench.minio.workloads import WORKLOADS, WorkloadSpeed, measure_round
 
 @dataclass(frozen=True)
 class BenchmarkTable:
-    """The definition of one benchmark table: how to start the stores, and which workloads to measure for how long.
+    """The definition of one benchmark comparison: how to start the object stores, and which workloads to measure for
+    how long.
 
-    `stores` starts and yields Trilith, followed by the stores named in `others`.
+    `stores` starts and yields Trilith, followed by the object stores named in `others`.
     """
 
     title: str
@@ -74,7 +75,8 @@ def run(
     profiler: Profiler | None,
     on_row: Callable[[WorkloadResult], None],
 ) -> None:
-    """Start the table's stores below `folder`, measure each workload, and call `on_row` with each row.
+    """Start the object stores of a benchmark comparison below `folder`, measure each workload, and call `on_row` with
+    each workload's result.
 
     Raises Refused if the setup is not possible, Unavailable if a store or an operation fails, and OSError if a server
     exits.
@@ -87,7 +89,8 @@ def run(
             ]
             ours, *others = map(WorkloadSpeed.median_of, zip(*rounds, strict=True))
             row = WorkloadResult(WORKLOADS[name].title, WORKLOADS[name].clients, ours, others)
-            if profiler is not None:  # profiles an additional round, because sampling slows the servers
+            # Profiles a separate round whose speed is not reported, because sampling slows the servers.
+            if profiler is not None:
                 pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
                 measure_round(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.cpu_fractions_by_category()

@@ -62,7 +62,7 @@ class WorkloadSpeed:
 
     @classmethod
     def median_of(cls, rounds: Sequence[Self]) -> Self:
-        """Combine several rounds by taking the median of each field."""
+        """Combine the speeds of several benchmark rounds by taking the median of each field."""
         roles = {role: median(one.cpu_ms_by_role[role] for one in rounds) for role in rounds[0].cpu_ms_by_role}
         return cls(median(one.per_s for one in rounds), median(one.cpu_ms for one in rounds), roles)
 

@@ -76,8 +76,8 @@ _TRIM_BATCH_ROWS = (1, 3, 250)
 let other commands run in between."""
 
 _BEFORE_HISTORY_MS = 30_000
-"""How far before the start of the history the checker also reads. Such a read may be refused, but must never return
-wrong data."""
+"""How many milliseconds before the start of a bucket's retained history the checker also reads the bucket. Such a read
+may be refused, but must never return wrong data."""
 
 
 class _Job(NamedTuple):
@@ -101,7 +101,7 @@ class SnapshotState(RewriteCheckingMetadata):
         self._models: dict[str, BucketHistoryModel] = {}
         self._buckets: dict[str, Bucket] = {}
         self._jobs: dict[int, _Job] = {}
-        self._contents: dict[str, object] = {}  # original content by ETag
+        self._contents: dict[str, object] = {}  # maps each ETag to the content that was uploaded
         self._watched: list[tuple[bytes, bytes]] = []
         self._now_ms = 0
         self._has_deleted = False

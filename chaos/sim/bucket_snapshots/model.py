@@ -31,10 +31,10 @@ class VisibleVersion(NamedTuple):
 
 
 type BucketState = tuple[VisibleVersion, ...]
-"""All versions of a bucket by key, the newest of each key first."""
+"""All object versions in a bucket, ordered by key, with the newest version of each key first."""
 
 type Objects = dict[tuple[str, str], Object]
-"""The current objects by bucket and key."""
+"""The current objects, keyed by bucket name and object key."""
 
 
 def current_versions(copy: BucketState) -> dict[str, VisibleVersion]:
@@ -74,7 +74,8 @@ class BucketHistoryModel:
         self.snapshots = {one: self.snapshots.get(one, len(self._copies) - 1) for one in revisions}
 
     def set_history(self, history_ms: int, now_ms: int) -> None:
-        """Set the length of the history. Making it longer does not bring back states that have already expired."""
+        """Set how long the bucket's history is retained. Making it longer does not bring back bucket states that have
+        already expired."""
         self._history_ms, self._since_ms = history_ms, self.oldest_ms(now_ms)
 
     def oldest_ms(self, now_ms: int) -> int:
@@ -97,8 +98,8 @@ class BucketHistoryModel:
         return self._times_ms[bisect_right(self._times_ms, since_ms) :]
 
     def superseded_versions_in(self, snapshots: Iterable[int]) -> dict[int, VisibleVersion]:
-        """Return the versions that these snapshots show and that have since been overwritten or deleted, by
-        revision."""
+        """Return the object versions that these snapshots show and that have since been overwritten or deleted, keyed
+        by metadata revision."""
         alive = {one.revision for one in self.current_state}
         copies = (self.state_at(Point(revision)) for revision in snapshots)
         return {one.revision: one for copy in copies for one in copy if one.revision not in alive}

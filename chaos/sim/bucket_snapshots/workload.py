@@ -173,7 +173,7 @@ class SnapshotWorkload(Workload):
         await self._meta.commit(StartJob(scope, JobStarter("root", "root"), new))
 
     async def _run_jobs(self) -> None:
-        """Advance the jobs slowly, until cancelled."""
+        """Advance the restore and clone jobs slowly, until cancelled."""
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
@@ -181,7 +181,8 @@ class SnapshotWorkload(Workload):
                     await self._advance_job(job)
 
     async def _advance_job(self, job: BucketJob) -> None:
-        """Advance a job by one or two keys, with a random delay between reading the keys and committing the step."""
+        """Advance a restore or clone job by one or two keys, with a random delay between reading the keys and
+        committing the step."""
         page = await self._meta.read(ListJobPairs(job.scope, job.base, job.cursor))
         await self._world.clock.sleep(self._random.random())
         pairs = page.pairs[: self._random.randint(1, 2)]

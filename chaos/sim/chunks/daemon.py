@@ -16,7 +16,8 @@ from cluster.config import ChunkdConfig
 from cluster.errors import Corrupt, Refused, Unavailable
 
 NEARLY_FULL = 0.9
-"""The fraction of the capacity at which a disk reports that it is nearly full, so that garbage is deleted sooner."""
+"""The fraction of its capacity at which a simulated disk reports that it is nearly full, which makes garbage collection
+delete chunks sooner."""
 
 
 class Disk:
@@ -103,8 +104,8 @@ class Daemon:
         return there
 
     def delete(self, ids: Sequence[bytes], horizon: int, disk_id: bytes) -> list[bool]:
-        """Delete each chunk that was only acknowledged at revisions below `horizon`, and return which chunks are
-        gone."""
+        """Delete each chunk whose writes and renewals were all acknowledged at metadata revisions below `horizon`, and
+        return which chunks are gone."""
         self._check_writable(disk_id)
         self.seen.record_horizon(1, horizon)
         return [self._delete(chunk_id, horizon) for chunk_id in ids]

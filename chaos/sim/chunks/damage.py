@@ -17,11 +17,11 @@ from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.invariants import InvariantChecker
 
 COMMIT_S_MAX = 5.0
-"""A command that was sent is applied within this time, or refused as too late."""
+"""The time within which a metadata command that was sent is either applied or refused as too late."""
 
 RELIED_ON_S = 30.0
-"""How long a replica is spared from damage after it was verified. This is longer than the steward works on a page of
-chunks."""
+"""How long a replica is spared from injected damage after the steward has verified it. This is longer than the steward
+needs to process one page of a chunk listing."""
 
 
 class _Upload:

@@ -58,7 +58,7 @@ class InvariantChecker:
         self.registered: dict[bytes, DiskRow] = {}
         """The metadata rows of the disks that have not been removed, by disk id."""
         self.rows: dict[bytes, dict[bytes, Chunk]] = {}
-        """Chunk rows by chunk id and scheme."""
+        """The metadata rows of the chunks, keyed by chunk id and then by redundancy scheme."""
 
     def on_change(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
         """Check the invariants after a command has changed the chunk rows or disk rows with these keys."""
@@ -78,7 +78,8 @@ class InvariantChecker:
             schemes[scheme] = chunk
             if chunk.count:
                 referenced.append((chunk_id, scheme, before, chunk))
-        # The checks run only after all rows are updated, because a stripe consists of several rows.
+        # The invariant checks run only after all rows are updated, because an erasure-coded stripe consists of several
+        # rows.
         for chunk_id, scheme, before, chunk in referenced:
             self._check_chunk(chunk_id, chunk)
             if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):

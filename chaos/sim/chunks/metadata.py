@@ -78,7 +78,7 @@ class SimulatedMetadata:
         return _decode_result.decode(encoded[0])
 
     def revision(self) -> int:
-        """Return the newest revision of the metadata."""
+        """Return the newest revision number of the metadata."""
         return self._machine.revision()
 
     def answer(self, query: AnyQuery) -> QueryResult:

@@ -33,7 +33,8 @@ NODES_MAX = 8
 RETRY_S = 5.0
 
 MISTAKEN_DRAIN_S = 60.0
-"""The time until a mistaken drain is cancelled (the steward has moved replicas by then)."""
+"""The time after which the simulated operator cancels a disk drain that was started by mistake. The steward has moved
+some replicas by then."""
 
 
 class Operator:
@@ -75,7 +76,8 @@ class Operator:
             with suppress(TrilithError):
                 await change()
                 self._world.counts[f"operator: {change.__name__.strip('_').replace('_', ' ')}"] += 1
-        if self._world.chance(0.3):  # done last, because draining so many disks stops all writes
+        # This is the operator's last change, because draining most of the disks stops all writes.
+        if self._world.chance(0.3):
             await self._retry_until_success(self._drain_too_much)
             self._world.counts["operator: drain too much"] += 1
 
@@ -106,7 +108,8 @@ class Operator:
         disk, disks = await self._pick_dispensable_disk(ACTIVE_DISKS_MIN), (await self._admin.read_space()).disks
         if disk is None or await why_coding_is_unsupported(self._admin, disks, replace(disk, state="removed")):
             return
-        # Also checks the state during the drain, in which the draining disk still counts for its zone.
+        # Also checks that erasure coding stays possible during the drain, while the draining disk still counts for its
+        # zone.
         if await why_coding_is_unsupported(self._admin, disks, replace(disk, weight=0)):
             return
         plan = await plan_drain(self._admin, disk.node)

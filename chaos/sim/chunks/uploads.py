@@ -84,7 +84,8 @@ class Uploader:
         try:
             await pending.check_disks()
             slow = self._world.fault_chance(0.02)
-            if slow and self._world.chance(0.5):  # other uploads need no renewal, or simulate a stalled writer
+            # The uploads that skip this branch need no renewal of their chunks, or simulate a stalled writer.
+            if slow and self._world.chance(0.5):
                 self._shared.nursery.start_soon(self._renew, pending, renewal)
             await self._replicate_chunks(pending, chunk_ids, slow=slow)
             refs = tuple(ChunkRef(chunk_id, 0, CHUNK_BYTES, CHUNK_BYTES) for chunk_id in chunk_ids)

@@ -61,7 +61,7 @@ class World:
         self.counts: Counter[str] = Counter()
         self.config = Config(format=1, cluster_id="simulated", timings=TIMINGS, limits=LIMITS)
         self.operations_left = 0
-        """The number of operations that clients have yet to start."""
+        """The number of client operations that have yet to start in this simulation run."""
         self.is_faulty = False
         self.late_messages = 0
         """The number of messages in flight whose senders have stopped waiting for a response."""

@@ -12,7 +12,8 @@ from chaos.sim.cluster.world import World
 from chaos.sim.oracle.invariants import Violation
 
 DIRECT_READERS = 2
-"""The number of readers that read a member's database directly. With two, one can read while the other is paused."""
+"""The number of simulated readers that read a member's database directly. With two readers, one can read while the
+other is paused."""
 
 ELECTION_DEADLINE_S = 5.0
 """After all faults have stopped, the time within which all members must follow one leader."""

@@ -30,7 +30,7 @@ from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 
 INTERVAL_S = 0.02
-"""Mean time between two reads."""
+"""The mean time between two reads by one simulated reader."""
 
 PAUSE_PROBABILITY, PAUSE_S = 0.002, 1.5
 """The probability of a pause between two steps of a read, and the maximum length of the pause, which is longer than an

@@ -43,7 +43,8 @@ SHORT_TAIL_SHARE, TAIL_BYTES = 0.5, 2 * KIB
 retain."""
 
 TAIL_BYTES_MAX = 64 * MIB
-"""How many bytes of log the remaining members retain for lagging members. This is enough for the entire log."""
+"""How many bytes of Raft log a member retains for lagging members if it is not limited to `TAIL_BYTES`. This is enough
+for the entire log."""
 
 
 def log_retention_allowance(tail_bytes: int) -> RetentionLimits:
@@ -93,14 +94,15 @@ class Environment:
             (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(SHORT_TAIL_SHARE) else (TAIL_BYTES_MAX,)
         )
         self.allowances = {slot: log_retention_allowance(draw.choice(tail_bytes)) for slot in self.slots}
-        """How much log each member retains for lagging members, by slot."""
+        """How much Raft log each member retains for lagging members, keyed by the member's slot number."""
         self.verify_extra_s = 0.0
         """How much longer than usual a member takes to verify a snapshot."""
         self.second_batch_min = SECOND_BATCH_COMMANDS_MIN if world.seed % 2 else 1
-        """The threshold for sending a second batch of commands while one is in flight. Half of the seeds lower it to 1,
-        because with the product's value these few clients would rarely have two batches in flight."""
+        """The minimum number of commands for which a second batch is sent while a batch is in flight. Half of the seeds
+        lower it to 1, because with the product's value the few simulated clients would rarely have two batches in
+        flight."""
         self.low_on_space: dict[int, bool] = {}
-        """For each member whose drive is low on space, by slot: whether the drive is completely full."""
+        """Maps the slot number of each member whose drive is low on space to whether that drive is completely full."""
         self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)
         if self.colliding:

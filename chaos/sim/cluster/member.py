@@ -112,7 +112,8 @@ class Member[P: MemberProcess](Machine[P]):
         self.snapshots: dict[str, Snapshot] = {}
         """The snapshots on the disk, by name."""
         self.crash_after: int | None = None
-        """The number of crash points until the process dies, or None if no crash is scheduled."""
+        """The number of crash points (places in the code where a crash can be injected) that the process passes before
+        it dies, or None if no crash is scheduled."""
         self.sync_crash_after: int | None = None
         """If this is N, the process dies at the Nth disk call of its next sync. None if no such crash is scheduled."""
         self.power_fails = False

@@ -159,7 +159,7 @@ class Process(MemberProcess):
     def _evaluate_health_reports(self) -> None:
         """Evaluate the health reports of all members, and hand over leadership if this leader's drive is full.
 
-        In the simulation, the reports arrive instantly.
+        In the simulation, the health reports arrive instantly.
         """
         low_on_space, now = self.cluster.low_on_space, self.world.now
         reports = {

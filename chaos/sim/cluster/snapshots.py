@@ -151,7 +151,8 @@ class SnapshotTransfer:
         if not self._got_response and not is_verifying:
             if self._attempts_left <= 0:
                 self._source = self._sources[self._turns % len(self._sources)]
-                # Each source gets two attempts, because the first request only starts the creation of the snapshot.
+                # Each member that could send a snapshot gets two requests, because the first request only starts the
+                # creation of the snapshot.
                 self._turns, self._attempts_left = self._turns + 1, 2
             self._attempts_left -= 1
             self._send(self._source, SnapshotRequest(max(self._process.journal.last_index, self._index_min - 1)))

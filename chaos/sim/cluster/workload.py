@@ -289,7 +289,8 @@ class Workload:
             case GetObject(bucket, key):
                 self._etags[bucket, key] = None
             case CompleteUpload(_, _, upload_id) | AbortUpload(_, _, upload_id) | ListParts(_, _, upload_id):
-                if self._random.random() < 0.7:  # otherwise the client keeps using the finished upload
+                # In the remaining cases, the client keeps using the id of the finished multipart upload.
+                if self._random.random() < 0.7:
                     self._uploads = [upload for upload in self._uploads if upload[2] != upload_id]
             case _:
                 pass

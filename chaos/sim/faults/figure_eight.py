@@ -18,7 +18,8 @@ class FigureEight(Scenario):
     success_counter = "entries of earlier terms overwritten on a majority"
 
     def begin(self) -> None:
-        """Step (a): isolate the leader and one follower, and let the clients reach only these two."""
+        """Step (a) of figure 8 in the Raft paper: isolate the leader and one follower, and let the clients reach only
+        these two members."""
         follower = self.world.random.choice(self.followers)
         self._old = [self.leader, follower]
         self._others = [slot for slot in self.followers if slot != follower]
@@ -31,8 +32,8 @@ class FigureEight(Scenario):
         return self.last_index(self._old[1]) >= self._old_index
 
     def _successor_has_votes(self) -> bool:
-        """Step (b): return whether one of the other three members has won the votes of the other two, but has not
-        received them yet."""
+        """Step (b) of figure 8 in the Raft paper: return whether one of the three members outside the old leader's
+        partition has won the votes of the other two, but has not received those votes yet."""
         for slot in self._others:
             own, voters = self.journal(slot), [other for other in self._others if other != slot]
             journals = [self.journal(voter) for voter in voters]
@@ -73,7 +74,7 @@ class FigureEight(Scenario):
         self.when(self._leader_knows_majority_has_entry, self._overwrite_old_entry)
 
     def _leader_knows_majority_has_entry(self) -> bool:
-        """Return whether the leader knows that a majority has the old entry."""
+        """Return whether the leader knows that a majority has the log entry from the earlier term."""
         status = self.status(self._again)
         matches = () if status is None else status.match.values()
         return 1 + sum(match >= self._old_index for match in matches) > len(self.cluster.slots) // 2

@@ -19,7 +19,7 @@ POLL_S = 0.01
 longer than this."""
 
 STEP_S = 3.0
-"""How long a step waits for its condition."""
+"""How long a step of a scripted fault scenario waits for its condition to become true."""
 
 
 class Scenario(ABC):

@@ -23,7 +23,7 @@ LEADER_CHANCE = 0.3
 """The probability that a fault is aimed at the leader."""
 
 FAULT_S = 1.5
-"""Mean duration of a fault. It is close to the election timeouts."""
+"""The mean duration of an injected fault. It is close to the Raft election timeouts."""
 
 AWAY_S = 2.0
 """The minimum time for which the "long absence" fault cuts off a member. It covers a log compaction, which happens once

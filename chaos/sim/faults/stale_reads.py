@@ -10,7 +10,8 @@ from L, which still believes for a while that it is the leader.
 from chaos.sim.faults.scenario import Scenario
 
 DEPOSED_S = 1.0
-"""Roughly how long both members believe that they are the leader. The old leader steps down soon afterwards."""
+"""Roughly how long the deposed leader and the new leader both believe that they are the leader. The deposed leader
+steps down soon afterwards."""
 
 
 class StaleReads(Scenario):

@@ -173,7 +173,8 @@ async def check_surplus_replicas(site: GarbageCollectionCluster) -> None:
     site.commit(SetScheme(BUCKET, site.scheme))
     site.put_object("kept", [chunk_id := site.world.random.randbytes(32)])
     await trio.sleep_until(15)
-    site.store_chunk(chunk_id, site.daemons)  # stored again, so that the first orphan sweep (at 30 s) cannot delete it
+    # Stores the chunk again, so that the first search for orphaned replicas (at 30 s) cannot delete it.
+    site.store_chunk(chunk_id, site.daemons)
     await trio.sleep_until(140)
     replicas = sum(len(daemon.disk.replicas) for daemon in site.daemons)
     site.require(replicas == 2, "pace", f"a chunk that needs two copies has {replicas} replicas")

@@ -128,7 +128,7 @@ class LifecycleChecker:
         self._world = world
         self._rows = rows
         self._revision = revision
-        self._true_ms = [0]  # the true time at which each revision was created
+        self._true_ms = [0]  # the true (unskewed) time at which each metadata revision was created
 
     @contextmanager
     def checking_command(self, command: AnyCommand) -> Iterator[None]:
@@ -160,7 +160,8 @@ class LifecycleChecker:
                     continue
                 if index > 0:
                     is_due = judge.is_due(key, versions, index)
-                    # The delete marker that this command added made one more version noncurrent.
+                    # The delete marker that the expiration command added has made the previously current version
+                    # noncurrent.
                     if is_hidden and not is_due:
                         newer = [one for one in left if one.revision > version.revision]
                         is_due = judge.is_due(key, [*newer, version], len(newer))

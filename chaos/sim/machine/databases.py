@@ -44,7 +44,8 @@ class Environment:
         handle = _handles.get(posix.stat(file).st_ino) if os.path.exists(file) else None
         if handle is None or not handle.users:
             handle = _handles[posix.stat(file).st_ino] = _SharedDatabase(_real_lmdb_open(path, **options))
-        elif not options.get("readonly"):  # the handle is only used by readers that have outlived the last writer
+        # The shared LMDB handle is used only by readers that have outlived the last writer.
+        elif not options.get("readonly"):
             handle.real.close()
             handle.real = _real_lmdb_open(path, **options)
         assert options.get("sync", True), "commits without any sync are not simulated"

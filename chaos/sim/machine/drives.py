@@ -63,7 +63,7 @@ class Inode:
                 self.dirty[page] = b"" if is_new else posix.pread(self.fd, PAGE_BYTES, page * PAGE_BYTES)
 
     def touch(self) -> None:
-        with suppress(OSError):  # fails for a symbolic link
+        with suppress(OSError):  # setting the file times fails for a symbolic link
             posix.utime(self.fd, (wall_time(), wall_time()))
 
     def drop_cache(self) -> None:
@@ -188,7 +188,8 @@ class Drive:
     def sync(self, inode: Inode | None) -> None:
         """Sync a file or a directory, or the entire drive if `inode` is None. Raises OSError if a sync failure is
         scheduled."""
-        is_early = WORLD.random.random() < 0.3  # if set, the sync misses what other threads write while it runs
+        # If true, this sync does not make durable what other threads write while it runs.
+        is_early = WORLD.random.random() < 0.3
         (self.begin_call if is_early else self.wait_for_sync)()
         if inode is not None and inode.dirty:
             self.maybe_fail_sync(inode)

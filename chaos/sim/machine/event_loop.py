@@ -117,8 +117,8 @@ def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[i
 
 def install() -> None:
     replace_attributes(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
-    # Without these hashes, memory addresses would decide the order in which tasks are cancelled and equal deadlines
-    # expire.
+    # Gives trio's objects deterministic hashes. Otherwise memory addresses would decide the order in which tasks are
+    # cancelled and equal deadlines expire.
     replace_attributes(_run.Task, __hash__=lambda task: task._counter)
     replace_attributes(_run.CancelStatus, __hash__=deterministic_id)
     replace_attributes(_run.CancelScope, __hash__=deterministic_id)

@@ -28,7 +28,7 @@ USER = 1000
 DRIVES: dict[str, Drive] = {}
 """The mounted simulated drives, by the path of their directory with a trailing slash."""
 
-_inodes: dict[int, Inode] = {}  # by file descriptor of a simulated process
+_inodes: dict[int, Inode] = {}  # the inodes of open files, keyed by the file descriptor of a simulated process
 _descriptor_owners: dict[int, Process] = {}
 _simulated_inode_numbers: dict[tuple[int, int], tuple[int, int]] = {}
 _serials = itertools.count(1)

@@ -86,7 +86,7 @@ def _defaulting_to_wall_time[T](convert: Callable[[float], T]) -> Callable[..., 
 
 
 def install() -> None:
-    # Trio asserts that the class is from `_thread`.
+    # Trio asserts that the RLock class comes from the module `_thread`, so the replacement claims that module.
     reentrant = type("RLock", (vars(threading)["_PyRLock"],), {"__module__": "_thread"})
     replace_attributes(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
     replace_attributes(

@@ -31,7 +31,8 @@ def _(original: Any, self: Elector) -> None:
     """PySyncObj counts votes against the membership that it started with"""
     first = self._SyncObj__otherNodes if hasattr(self, "majority") else None
     original(self)
-    if first:  # with no nodes, PySyncObj would read the journal, which the adapter does not allow
+    # With an empty node list, PySyncObj would read the journal, which Trilith's journal adapter does not allow.
+    if first:
         self._SyncObj__otherNodes = first
 
 

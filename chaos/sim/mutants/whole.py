@@ -85,7 +85,7 @@ def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
     def append(chunks: Any) -> None:
         if (
             sum(record.size for record in job.records if record not in job.deleted) < compaction.STEP_BYTES
-        ):  # the compaction finishes in this single step
+        ):  # the pack compaction finishes in this single step
             self._folder.layout.pack_path(job.pack.id).unlink()
             self._folder.disk.sync_directory(self._folder.layout.packs)
         packs.writer.append(chunks)
@@ -163,7 +163,7 @@ def _(original: Any, self: MirrorWriter, commit: int) -> None:
 @_whole_product_mutant("founds a second cluster", newcomer, "reason_to_wait", "autojoin", "three-hosts emptied")
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
     """a host that comes back empty founds a new cluster because no other host responds"""
-    # In the first five seconds, the original logic runs, so that the cluster forms normally.
+    # In the first five seconds, the product's unmodified function runs, so that the cluster forms normally.
     return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None
 
 

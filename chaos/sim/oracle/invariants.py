@@ -62,7 +62,7 @@ class InvariantChecker:
         self.applied_index = 1
         """The highest log index that any member has applied."""
         self.membership = membership
-        """The committed membership."""
+        """The cluster membership according to the committed Raft log entries."""
         # The membership that each member used after its last step.
         self._active_memberships = dict.fromkeys(slots, membership)
         self._alone = len(slots) == 1
@@ -122,7 +122,8 @@ class InvariantChecker:
             self._check_leader(slot, pid, status.term, journal, before)
             self._check_match_indexes(slot, status, journal)
         for index in range(len(self.committed) + 1, status.commit + 1):
-            # Uses the old membership, because a step commits before it changes members.
+            # Uses the membership from before this Raft step, because a step commits entries before it changes the
+            # membership.
             self._on_commit(journal.entry(index), status.term, before)
 
     def _check_match_indexes(self, slot: int, status: CoreStatus, journal: ModelCheckedJournal) -> None:

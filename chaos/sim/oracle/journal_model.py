@@ -110,7 +110,8 @@ class ModelCheckedJournal(Journal):
         self.synced_ranges = [
             (segment.path, segment.end) for segment in self._segments.values() if segment is not active
         ]
-        self.synced_ranges.append((active.path, active.end - RECORD_BYTES))  # the last record only marks the end
+        # Excludes the last record, which only marks the end of the journal segment.
+        self.synced_ranges.append((active.path, active.end - RECORD_BYTES))
 
     def add(self, index: int, term: int, data: bytes) -> None:
         prev_term = self.term_at(index - 1)

@@ -42,7 +42,7 @@ SCHEME = Replicated(3)
 """The storage scheme of every bucket in the model."""
 
 RESULT_KEPT_MS = MINUTE_MS = 60_000
-"""The minimum time for which a command's result is kept after its `not_after` time.
+"""The minimum time for which a command's result is kept for retries after the command's deadline (`not_after`).
 
 All results of one log entry expire together, at the next full minute after the last of them is due.
 """
@@ -170,7 +170,7 @@ class Model:
         return result
 
     def apply(self, command: AnyCommand) -> Result:
-        """Apply a command without checking for repetition, and return its result."""
+        """Apply a command without checking whether it is a retry of an earlier command, and return its result."""
         return _COMMANDS[type(command)](self, command)
 
     def _next_revision(self) -> int:

@@ -44,7 +44,7 @@ class SnapshotModel(Model):
     _preserved_versions: tuple[_PreservedVersion, ...] = ()
 
     def apply(self, command: AnyCommand) -> Result:
-        """Apply a command without checking for repetition, and return its result."""
+        """Apply a command without checking whether it is a retry of an earlier command, and return its result."""
         match command:
             case Transact():
                 return self._transact(command)

@@ -22,7 +22,7 @@ class ReplayingClient(MetadataClient):
 
     def __init__(self, world: World, process: Process, state: SimulatedMetadata) -> None:
         super().__init__(world, process, state)
-        # Lost commands by the revision of their version.
+        # The lost rewrite commands, keyed by the metadata revision of the object version that they change.
         self._lost: defaultdict[int, list[StagePart | Rewrite]] = defaultdict(list)
 
     async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:

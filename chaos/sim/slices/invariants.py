@@ -41,9 +41,10 @@ class SliceCheckingMetadata(SimulatedMetadata):
         self.sent: list[str] = []
         self.lease_holder = ""
         self._epochs = [0] * SLICES  # for each slice of the keys, the epoch of its newest assignment to a steward
-        # By epoch, each steward's assigned slices and the time of their last renewal.
+        # Maps the epoch of each steward's assignment to its slices of the key space and the time of their last renewal.
         self._granted: dict[int, tuple[Share, int]] = {}
-        # When each pending request finishes, by key and epoch.
+        # The time at which each pending replication request finishes, keyed by object key and then by the epoch of the
+        # sending steward.
         self._in_flight: defaultdict[str, dict[int, float]] = defaultdict(dict)
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:

@@ -14,7 +14,7 @@ from chaos.sim.unguarded.invariants import Entry, PlainLibraryChecker
 from metaraft.raft.pysyncobj_adapter import load_patched_syncobj
 
 WRITEBACK_S, COMMIT_S = 30.0, 5.0
-"""How far a power cut can set a file back: for a file with dirty pages, and for a file that was replaced by a
+"""How many seconds of changes a power cut can undo: in a file with dirty pages, and in a file that was replaced by a
 rename."""
 
 CLOCK_READ_S = 1e-4

@@ -114,7 +114,7 @@ class Cluster:
         NETWORK.delay_s, NETWORK.window_bytes = rng.choice((1e-4, 5e-4, 3e-3)), rng.choice((128 * KIB, MIB))
         self._sync_s = rng.choice((3e-4, 2e-3, 1e-2))
         self._limits = {"part_bytes_min": PART_BYTES}
-        if rng.random() < 0.5:  # a small journal, so that a member that was down needs a snapshot
+        if rng.random() < 0.5:  # uses a small Raft journal, so that a member that was down needs a snapshot to catch up
             self._limits |= {"journal_segment_bytes": 64 * KIB, "journal_tail_bytes": 16 * KIB}
         self._timings = _TIMINGS | (_SLOW_RAFT if rng.random() < 0.7 and layout != ONE_FOLDER else {})
         self._timings |= {"horizon_s": 4.0, "renew_s": 1.0}
@@ -136,7 +136,9 @@ class Cluster:
     def start(self, *, drives: int | None = None) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives."""
         replace_attributes(create, dump=self._dump_with_seed_settings)
-        if WORLD.random.random() < 0.5:  # by default, only large disks save their pack table, and rarely
+        # Enables frequent saving of the pack table (the index of packed chunks); by default, only large disks save it,
+        # and rarely.
+        if WORLD.random.random() < 0.5:
             replace_attributes(packs, SAVE_CHANGES_MIN=5)
             replace_attributes(upkeep, MAINTENANCE_INTERVAL_S=3.0, STARTUP_GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")

@@ -17,7 +17,8 @@ from chaos.sim.whole.transcript import process_label
 START_S_MAX = 60.0
 """How long the forked cluster may take to accept a command."""
 
-_FORK_CLOCK_OFFSET_S = 600.0  # the fork's clock offset, so that it seems to have run after the original
+# The clock offset of the forked copy of the cluster, so that the copy seems to have run after the original.
+_FORK_CLOCK_OFFSET_S = 600.0
 
 
 def run_fork(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:

@@ -81,7 +81,8 @@ class Faults:
             for member in filter(_is_member_folder_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
                     words = ["member", "replace", member.name, "--yes"]
-                # The other members have restarted since the fork was swapped in.
+                # The other members have restarted since a fault replaced this member's drive with a forked copy of the
+                # cluster.
                 elif self._has_fork and f"process restart {member.name}" in reasons:
                     words = ["process", "restart", member.name]
                 else:
@@ -299,7 +300,8 @@ class Faults:
         if len(resting) == len(self._servers):
             WORLD.sleep(self._random_duration_s())
             self._record_fault("loss at rest", self._weak.host.name)
-            self._weak.is_damaged = False  # the cluster has healed since the earlier faults
+            # Resets the flag, because the cluster has repaired the damage from the earlier faults.
+            self._weak.is_damaged = False
             self.emptied()
 
     def growth(self) -> None:

@@ -64,7 +64,8 @@ INTERVAL_S = 0.3
 """The time between two operations of a client."""
 
 FALSE_OK_S = 20.0
-"""How long the status may say `ok` while the drives lack a replica (twice the steward's lease)."""
+"""How long the cluster status may report `ok` while the drives lack a replica. This is twice the duration of the
+steward's lease."""
 
 HEALED_S_MAX = 120.0
 """How long the cluster may take to heal. It is four times the scrub interval."""
@@ -182,7 +183,8 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     _check_linearizability(cluster, load)
     await _wait_until_healed(cluster, kept, faults)
     if GROWTH in plan.faults:
-        # The status has reported that the cluster survives the loss of any drive.
+        # Empties a drive to test the cluster status, which has reported that the cluster survives the loss of any
+        # drive.
         await trio.to_thread.run_sync(faults.emptied)
         await _wait_until_healed(cluster, kept, faults)
     for _, check in clients:

@@ -18,7 +18,8 @@ class VoteChecker:
 
     def __init__(self, transcript: Transcript) -> None:
         self._transcript = transcript
-        self._last: dict[str, tuple[int, int]] = {}  # last vote as (term, candidate), by the voter's incarnation id
+        # Each member's last vote as (term, candidate), keyed by the member's incarnation id.
+        self._last: dict[str, tuple[int, int]] = {}
         self._voters: list[Host] = []
         self._waiters: list[Thread] = []
         start = ReadyLoop.__init__
