@@ -184,8 +184,8 @@ class _UsageSums:
     """Adds up the usage of buckets and owners from their versions, for comparison with the stored counters."""
 
     def __init__(self) -> None:
-        self._sums: dict[tuple[bytes, str], list[int]] = {}  # bytes and objects, by bucket and owner
-        # Bytes that compression saves, by bucket id; the key None has the total of all buckets.
+        self._sums: dict[tuple[bytes, str], list[int]] = {}  # bytes and objects, keyed by bucket and owner
+        # Bytes that compression saves, keyed by bucket id; the key None has the total of all buckets.
         self._saved: Counter[int | None] = Counter()
 
     def add(self, key: bytes, version: Version) -> None:

@@ -40,7 +40,7 @@ class MemberChannels:
         self._me = me
         self._on_change = on_change
         self._channel_task = channel_task
-        self._configured_addresses: dict[str, Address] = {}  # configured addresses, by member name
+        self._configured_addresses: dict[str, Address] = {}  # configured addresses, keyed by member name
         self._alternate_hosts = (
             {change.address, *change.peers} - {""} if (change := pending_address_change(config)) else set()
         )
@@ -51,7 +51,7 @@ class MemberChannels:
         """Open and maintain a channel to the member in `slot`, or switch its existing channel to the address `dial`."""
         before, self._configured_addresses[name] = self._configured_addresses.get(name), dial
         if slot in self.by_slot:
-            if dial != before:  # otherwise keep any address that `_probe_alternate_host` has found
+            if dial != before:  # if `dial` is unchanged, keep any address that `_probe_alternate_host` has found
                 self.by_slot[slot].change_address(dial)
             return
         limits, timings = self._config.limits, self._config.timings

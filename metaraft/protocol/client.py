@@ -145,7 +145,7 @@ class MetaClient:
         self._direct = direct
         spread = random or Random(os.urandom(8))  # noqa: S311 - retry jitter, not a secret
         self._cluster_view = ClusterView((), spread)
-        self._is_large: dict[int, bool] = {}  # whether the member's database is large, by slot
+        self._is_large: dict[int, bool] = {}  # whether each member's database is large, keyed by the member's slot
         self._level = 0  # the highest feature level that any member has reported
         self._call_started = trio.Event()  # set at each call, to wake `_watch_for_silent_leader`
         self._urgent_calls = 0  # number of calls in flight, excluding long polls
@@ -250,21 +250,24 @@ class MetaClient:
         if (channel := self._channels.get(slot)) is not None:
             await channel.wait_connected()
             await self._fetch_membership(slot)
-        if self.membership is not known:  # stop waiting for members that may have been removed
+        # The membership has changed, so stop waiting for members that may have been removed.
+        if self.membership is not known:
             waiting.cancel()
 
     async def adopt_membership(self, membership: Membership) -> None:
         """Adopt a committed membership and cache it on disk, if it is newer than the current membership."""
         if membership.index > self.membership.index:
             self._apply_membership(membership)
-            with trio.CancelScope(shield=True), suppress(OSError):  # the folder may be read-only or full
+            # The folder of the cached membership file may be read-only or full.
+            with trio.CancelScope(shield=True), suppress(OSError):
                 await trio.to_thread.run_sync(save_cached_membership, self.config, membership)
 
     async def _fetch_membership(self, slot: int) -> bool:
         """Fetch the membership and the health hints from one member, and apply them. Returns whether the member is
         idle."""
         if (channel := self._channels.get(slot)) is not None:
-            with suppress(TrilithError, *UNDECODABLE):  # a later poll tries another member
+            # If this member fails to respond, a later poll tries another member.
+            with suppress(TrilithError, *UNDECODABLE):
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
                 self._cluster_view.record_slow_sync(response.slow_sync_s, trio.current_time())

@@ -1,4 +1,5 @@
-"""The format in which commands are stored in the Raft log: envelopes and batches."""
+"""The format in which commands are stored in the Raft log: an envelope wraps one command with its idempotency key and
+preconditions, and a batch of envelopes forms one log entry."""
 
 from collections.abc import Sequence
 

@@ -64,7 +64,8 @@ class DefaultRetention(msgspec.Struct, frozen=True, array_like=True, gc=False):
             start = _EPOCH + timedelta(
                 milliseconds=min(start_ms, RETAIN_UNTIL_MS_MAX - (RETENTION_YEARS_MAX + 1) * 366 * DAY_MS)
             )
-            month = start.replace(day=1)  # so a period that starts on February 29 ends on March 1
+            # Count from the first of the month, so that a period that starts on February 29 ends on March 1.
+            month = start.replace(day=1)
             days = (month.replace(year=month.year + self.years) - month).days
         return Retention(self.mode, min(start_ms + days * DAY_MS, RETAIN_UNTIL_MS_MAX))
 

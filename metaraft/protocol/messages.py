@@ -45,8 +45,8 @@ class SetHashAtIndex(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Divergence(msgspec.Struct, frozen=True, array_like=True):
-    """Evidence that the members' databases have diverged: each member's hash of all rows at the log entry `index`, by
-    slot."""
+    """Evidence that the members' databases have diverged: each member's hash of all rows at the log entry `index`,
+    keyed by the member's slot."""
 
     index: int
     hashes: dict[int, bytes]
@@ -100,7 +100,8 @@ class Method(enum.IntEnum):
     HOST_KEYS = 20
     INTRODUCE = 21
     SCRUB_MIRROR = 22
-    DIRECT = 23  # method 17 is not reused, because older callers of it would use the database's lock file
+    # RPC method number 17 is not reused, because older releases that call it would use the database's lock file.
+    DIRECT = 23
     READ_AT = 30
     READ_AFTER = 31
     SEND_COMMIT = 32
@@ -414,7 +415,7 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
     def describe(self, member: str) -> str:
         """Return a sentence for the operator that describes the progress."""
         verb = {"copy": "making", "check": "verifying", "send": "sending"}[self.step]
-        # A backup and `trilith check` send the same request, so the member cannot tell them apart.
+        # A backup and `trilith check` send the same request for a database copy, so the member cannot tell them apart.
         purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose
         return f"{member} is {verb} a copy of the metadata for {purpose} ({self.percent} % done)"
 
@@ -460,8 +461,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     compared: int = 0
     """The newest log index at which a majority of the members is known to have identical rows."""
     differing: dict[int, str] = {}
-    """For each member whose metadata differs from the other members', by slot, the reason why it counts as diverged.
-    Only the leader sets this."""
+    """The reason why each member whose metadata differs from the other members' counts as diverged, keyed by the
+    member's slot. Only the leader sets this field."""
     rows: int = 0
     walk_rows: int = 0
     """The number of rows that the running scrub of the database has read."""
@@ -474,7 +475,7 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     is_learner: bool = False
     """Whether the member is a non-voting learner, according to its own log."""
     membership_index: int = 0
-    """The log index of the newest membership change that the member has applied."""
+    """The Raft log index of the newest membership change that the member has applied."""
     mirror: MirrorStatus | None = None
     """The status of the member's mirror, or None if the member runs a release without mirrors."""
     shortage: str | None = None

@@ -332,8 +332,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     restored_until_ms: int = 0
     """The time at which the latest restore of this archived version expires. It may be in the past."""
     ended: int = 0
-    """For a version that only snapshots or the history retain (a PAST row), the revision at which it was replaced or
-    deleted."""
+    """For an object version that only snapshots or the bucket's history retain (a PAST row), the metadata revision at
+    which it was replaced or deleted."""
     stored_id: str = ""
     arrived_ms: int = 0
     """The time at which this cluster committed the version. It is set only if `created_ms` was copied from another
@@ -392,8 +392,8 @@ class VersionSelector(msgspec.Struct, frozen=True, array_like=True):
     revision: int | None = None
     version_id: str = ""
 
-    # Below level 5, every version id is a revision. So an older release that ignores `version_id` finds the same
-    # version by `revision`.
+    # Below feature level 5, every version id encodes a metadata revision. So an older release that ignores `version_id`
+    # finds the same object version by `revision`.
     added: ClassVar = {"version_id": 1}
 
     @classmethod
@@ -481,7 +481,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     versioning: Versioning = "off"
     region: str = ""
     lifecycle: int = 0
-    """The revision at which the bucket's lifecycle rules were set, or 0 if it has none."""
+    """The metadata revision at which the bucket's lifecycle rules were set, or 0 if it has none."""
     lock: BucketLock | None = None
     """The bucket's object lock configuration, or None if object lock is not enabled."""
     limited: bool = False
@@ -697,4 +697,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     clock: Clock | None = None
     classes: dict[str, DefinedClass] = {}
     paused: bool = False
-    level: int = 0  # the feature level; 0 from the members of releases up to level 3
+    level: int = 0  # the cluster's feature level; members whose release supports only levels up to 3 report 0

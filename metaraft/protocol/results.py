@@ -189,8 +189,8 @@ class DeletionDone(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):
-    """The result of `DeleteObjects`, by the index of each deletion. An omitted deletion is in neither `done` nor
-    `refused`."""
+    """The result of `DeleteObjects`, keyed by the index of each deletion in the command. An omitted deletion is in
+    neither `done` nor `refused`."""
 
     done: dict[int, DeletionDone]
     refused: dict[int, Failed]

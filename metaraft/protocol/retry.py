@@ -125,7 +125,8 @@ class ClusterView:
         self.leader: int | None = None
         """The slot of the presumed leader, or None if it is unknown."""
         self.access_changes = AccessChanges()
-        """The highest access revision that a read returned, and the changes that led to it."""
+        """The highest revision of the access rules that any read has returned, and the recent changes of these rules up
+        to that revision."""
         self.quorum_at = -math.inf
         """The time of the last proof of a quorum: a leader's response to a command or query."""
         self._connected = dict.fromkeys(slots, False)
@@ -214,7 +215,7 @@ class RetryState:
     have been applied."""
 
     sent: Send
-    """The latest attempt."""
+    """The request of the latest attempt, and the member that it was sent to."""
 
     attempt_s = ATTEMPT_TIMEOUT_S
     """The timeout of each attempt."""
@@ -256,7 +257,8 @@ class RetryState:
         if has_quorum and now + ATTEMPT_TIMEOUT_S < self._deadline + DEADLINE_EXTENSION_S_MAX:
             self._extension_s = min(DEADLINE_EXTENSION_S_MAX, now + BUSY_EXTENSION_S - self._deadline)
             self._excluded.clear()
-            # Return to the caller first, because a commit needs a later deadline (`not_after`) before it is sent again.
+            # Return a backoff instead of resending immediately, because the caller must give a commit a later deadline
+            # (`not_after`) before it is sent again.
             return Backoff(self._members.backoff_s(0))
         raise self._final_error(None, has_quorum=has_quorum) from self._last
 
@@ -276,7 +278,8 @@ class RetryState:
             self._members.leader, self._members.quorum_at = self.sent.slot, now
 
     def exclude(self, error: TrilithError) -> None:
-        """Exclude the member of the last attempt until all other members have been tried."""
+        """Exclude the member that received the last attempt from this call's retries, until all other members have been
+        tried."""
         self._last = error
         self._excluded.add(self.sent.slot)
         self._members.record_not_leader(self.sent.slot, (error.detail or {}).get("leader"))
@@ -381,7 +384,9 @@ class CommitCall[R]:
                 "OutcomeUnknown",
                 "an earlier attempt of this request may have been applied, but its stored result has expired",
             )
-        self._not_after_ms = None  # nothing was applied, and the cluster's time is known now: retry with a new deadline
+        # The command was not applied, and the cluster's current time is known from the response, so retry with a new
+        # deadline.
+        self._not_after_ms = None
         return None
 
 

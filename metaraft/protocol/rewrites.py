@@ -42,15 +42,15 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def needs_new_chunks(self) -> bool:
-        """Whether the stored bytes must change, and not only their scheme."""
+        """Whether the stored bytes of an object version must change, and not only their redundancy scheme."""
         return self.encrypt or self.compress or self.decompress
 
     def scheme_for_size(self, part_bytes: int) -> Scheme:
-        """Return the scheme that a part of this size should have."""
+        """Return the redundancy scheme that an object part of this size should have."""
         return scheme_for_part(self.scheme, part_bytes)
 
     def has_target_scheme(self, part: Part | PartHead) -> bool:
-        """Return whether a part already has the scheme that it should have."""
+        """Return whether an object part already has the redundancy scheme that it should have."""
         return part.scheme == scheme_for_part(self.scheme, part.size)
 
     def scheme_reachable_by_move(self, part: Part | PartHead) -> Replicated | None:
@@ -61,7 +61,7 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
         return scheme if is_movable and isinstance(scheme, Replicated) else None
 
     def needs_rewrite(self, part: Part | PartHead) -> bool:
-        """Return whether a part can reach its target scheme only by writing new files."""
+        """Return whether an object part can reach its target redundancy scheme only by writing new files."""
         return part.size > 0 and not self.has_target_scheme(part) and self.scheme_reachable_by_move(part) is None
 
 

@@ -40,7 +40,7 @@ class Zones:
         self._pools = pools or {}
         self.count = len(set(by_disk.values()))
         self._has_enough_zones = self.count >= zones_min
-        self._zone_counts: dict[int, int] = {}  # number of zones, by pool
+        self._zone_counts: dict[int, int] = {}  # number of zones, keyed by disk pool
 
     @classmethod
     def from_disks(cls, disks: Iterable[Disk]) -> Self:

@@ -172,8 +172,8 @@ def list_versions_in_past_state(view: BucketView, query: ListVersions, rows_max:
             )
         elif group is None:
             row = step.row_key, step.value
-            # The page may start among the versions of the marker's key, so the first version listed need not be the
-            # latest.
+            # The page may start among the versions of the key in the pagination marker, so the first version listed
+            # need not be the latest version of that key.
             latest = key != last and (key != marker or view.current_version_row(key) == row)
             needs_full_version = query.with_details or query.with_attributes
             value = _encoded_version_in_view(view, step) if needs_full_version else step.value

@@ -186,7 +186,7 @@ def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> 
                 if chunk.count:
                     found[scheme, name] = _listed_chunk(scheme, name, chunk, registered)
                 continue
-            # The id of a fragment may also be the id of another chunk.
+            # The id of an erasure coding fragment may also be the id of another chunk.
             for chunk_id in (name,) if chunk is None else (name, chunk.stripe):
                 if (stripe := _read_stripe(rows, space, scheme, chunk_id)) is not None and stripe.count:
                     found[scheme, chunk_id] = _listed_stripe(rows, space, scheme, chunk_id, stripe, registered)
@@ -284,7 +284,7 @@ class _PageBudget:
 
     @property
     def is_exhausted(self) -> bool:
-        """Whether the references or the rows are used up."""
+        """Whether the response has reached its limit of chunk references or of rows read."""
         return self.references <= 0 or self.rows <= 0
 
 

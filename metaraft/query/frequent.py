@@ -43,7 +43,7 @@ from metaraft.rows.schema import (
 )
 from metaraft.rows.thread_reader import ThreadReader
 
-_SETTING_NAME_CHARACTERS_MAX = 255  # far above the longest valid name, far below the row key limit
+_SETTING_NAME_CHARACTERS_MAX = 255  # far longer than any valid setting name, but far below the size limit of a row key
 
 type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
 """A function that answers a query. Its arguments are the rows, the space, the query and the maximum number of rows to

@@ -19,7 +19,7 @@ from metaraft.rows.inventory import decode_inventory, find_running_report, inven
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, kind_prefix, space_key
 
-_CURSOR_BYTES_MAX = 255  # above the longest valid cursor, below the row key limit
+_CURSOR_BYTES_MAX = 255  # longer than any valid cursor, but below the size limit of a row key
 
 _decode_file = msgspec.msgpack.Decoder(ReportFile).decode
 

@@ -18,7 +18,7 @@ from metaraft.rows.lookups import find_bucket, read_cluster_state
 from metaraft.rows.quotas import quotas_of
 from metaraft.rows.schema import Kind, Reader, invalid_object_key
 
-_OWNER_CHARACTERS_MAX = 255  # above the longest account id, below the row key limit
+_OWNER_CHARACTERS_MAX = 255  # longer than any account id, but below the size limit of a row key
 
 
 def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> JobsFound | Failed:
@@ -69,7 +69,7 @@ def _with_quota_forecast(rows: Reader, query: ListJobPairs, source: Bucket, foun
     scope, target = query.scope, found.target
     if query.reserved is None:
         return found
-    if scope.kind == "clone":  # if the new bucket already exists, the clone has started or will be refused
+    if scope.kind == "clone":  # if the clone's new bucket already exists, the clone job has started or will be refused
         is_new = isinstance(find_bucket(rows, scope.to_bucket), Failed)
         target = replace(source, name="", owner=query.owner[:_OWNER_CHARACTERS_MAX], limited=is_new)
     if not quotas_of(rows, target):

@@ -36,7 +36,7 @@ _SPACE_BYTES = len(space_key(0))
 
 
 def get_lifecycle(rows: Reader, bucket: Bucket, _query: GetLifecycle, _rows_max: int) -> LifecycleFound:
-    """Return the lifecycle rules of a bucket and the state of its scan."""
+    """Return the lifecycle rules of a bucket and the state of its scan for objects to expire or transition."""
     rules = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_RULES))
     return LifecycleFound(bucket, rules, None if rules is None else lifecycle_scan(rows, bucket))
 

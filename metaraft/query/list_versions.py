@@ -63,7 +63,8 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
             after = (prefixes[-1], None)
             continue
         latest = key != last
-        if latest and not versions:  # the page may start within the versions of this key
+        # The page may start within the versions of this key, so this version need not be its latest.
+        if latest and not versions:
             newest = newest_version_row(rows, bucket, key)
             assert newest is not None, "a key that is being listed must have a newest version"
             latest = newest[0] == row_key

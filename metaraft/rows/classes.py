@@ -22,5 +22,5 @@ def find_class(rows: Reader, name: str) -> DefinedClass | None:
 
 
 def all_classes(rows: Reader) -> dict[str, DefinedClass]:
-    """Return all storage classes except STANDARD, by name."""
+    """Return all storage classes except STANDARD, keyed by name."""
     return {key[1:].decode(): _decode(value) for key, value in rows.scan(_CLASSES, prefix_range_end(_CLASSES))}

@@ -26,8 +26,8 @@ SLOW_READ_S = 0.002
 page faults cost less than a thread would."""
 
 COLD_S = 10.0
-"""How long a large database counts as recently faulting after a slow page fault. For a small database, this is the
-upper limit."""
+"""How long after a slow page fault a large database still counts as having recent faults. For a small database, this is
+the upper limit of that period."""
 
 COLD_FACTOR = 20
 """After a slow read, a small database is read in threads for this multiple of the read's duration. The period is short

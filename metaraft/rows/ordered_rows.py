@@ -35,7 +35,8 @@ class PrefetchingReader:
         self._tree = tree
         self._txn = txn
         self._root: Root | None = None
-        with suppress(Corrupt):  # also raised if two commits have overwritten the header since the transaction began
+        # Also raised if two commits have overwritten the LMDB file header since the transaction began.
+        with suppress(Corrupt):
             self._root = tree.read_root(txn.id()) if IS_LINUX else None
         pages = txn.stat()
         self._has_long_values = 16 * pages["overflow_pages"] > pages["leaf_pages"]

@@ -94,7 +94,8 @@ class CommandResultStore:
             assert oldest is not None, "a row expires"
             row_key, row = oldest
             for key, _ in _decode(row):
-                # Skips an idempotency key that was reused after it expired, and so is in a newer row.
+                # Skips an idempotency key that was reused after its result had expired, because its new result is in a
+                # newer row.
                 if self._row_keys.get(key) == row_key:
                     del self._row_keys[key]
             self._rows.delete(row_key)

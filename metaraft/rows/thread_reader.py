@@ -70,7 +70,8 @@ class ThreadReader(GapVerifyingReader):
             pass
         finally:
             self.check_at = inf
-        # Fast, because the aborted first call has loaded these rows into the page cache.
+        # This second call of `read` is fast, because the first call, which timed out, has loaded these rows into the
+        # page cache.
         return read(min(lookups, rows_max))
 
 

@@ -147,7 +147,7 @@ class Tree:
         self._map = memoryview((ctypes.c_char * info["map_size"]).from_address(self.address)).cast("B")
         # Rounded down to an even length, because a mirror's file may have any size.
         self.words = self._map[: len(self._map) & ~1].cast("H")
-        self._branches: dict[int, _BranchPage] = {}  # cache of parsed branch pages, by page number
+        self._branches: dict[int, _BranchPage] = {}  # cache of parsed branch pages, keyed by page number
         # Verify the map's address, because LMDB reports the address in the file's header if that field is not zero.
         with env.begin(buffers=True) as txn:
             if (cursor := txn.cursor()).first():
@@ -165,7 +165,8 @@ class Tree:
             txn = self.env.begin(buffers=True)
             try:
                 return txn, GapVerifier(self, self.read_root(txn.id()))
-            # May be a false alarm, if two commits have overwritten the header since the transaction began.
+            # The error may be a false alarm, if two commits have overwritten the LMDB file header since the transaction
+            # began.
             except Corrupt:
                 is_damaged, tried = txn.id() == tried, txn.id()
                 txn.abort()

@@ -110,7 +110,7 @@ def oldest_full_backup_revision(counters: Counters, space: int) -> int:
 
 
 def mark_backups_outdated(counters: Counters, space: int, revision: int) -> None:
-    """Mark the metadata-only backups that contain the version with this revision as outdated.
+    """Mark the metadata-only backups that contain the object version with this metadata revision as outdated.
 
     The version was rewritten to other chunks, so these backups reference chunks that will be deleted.
     """

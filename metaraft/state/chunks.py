@@ -263,7 +263,8 @@ def _mark_chunk_as_garbage(
     assert chunk is not None, "a ZERO row belongs to a chunk"
     assert chunk.count == 0, "a chunk with a ZERO row has no references"
     stripe = read_stripe(counters, space, scheme, chunk.stripe)
-    # A wrongly computed fragment can outlive its stripe, so delete the stripe's row only if it lists this fragment.
+    # The row of a wrongly computed erasure coding fragment can outlive the stripe that it was computed for. So delete
+    # the stripe's row only if it lists this fragment.
     if stripe is not None and chunk_id in stripe.fragments:
         counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
     others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]

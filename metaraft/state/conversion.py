@@ -75,7 +75,8 @@ def start_bucket_conversion(counters: Counters, bucket: Bucket) -> None:
     for number, kind in enumerate((Kind.PAST, Kind.VERSION, Kind.UPLOAD), REVISION_MAX - 2):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         if kind == Kind.PAST and counters.rows.first(start, prefix_range_end(start)) is None:
-            continue  # for compatibility: earlier releases write no CONVERSION row for preserved versions
+            # For compatibility: earlier releases do not queue the versions that snapshots preserve for conversion.
+            continue
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
         counters.rows.put(row_key, encode_row(Conversion(start, prefix_range_end(start))))
 
@@ -113,8 +114,8 @@ def convert_batch(counters: Counters, space: int, command: ConvertChunks) -> Res
 
 
 class _ConversionStep:
-    """Carries out one `ConvertChunks` command, which converts a limited batch. `left` is the unused part of that
-    limit."""
+    """Carries out one `ConvertChunks` command, which converts a limited batch of objects to their bucket's redundancy
+    scheme. `left` is the unused part of the batch limit."""
 
     def __init__(self, counters: Counters, space: int, limit: int) -> None:
         self._counters = counters
@@ -127,7 +128,8 @@ class _ConversionStep:
         self.obsolete_drafts: list[PartRows] = []  # parts of unfinished rewrites that are obsolete and go to the trash
 
     def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
-        """Convert rows until the limit is used up. Returns the remaining conversion, or None if it is complete."""
+        """Convert the bucket's versions and uploads to its redundancy scheme until the batch limit is used up. Returns
+        the remaining conversion, or None if it is complete."""
         start, done = conversion.start, conversion.part
         while (row := self._counters.rows.first(start, conversion.stop)) is not None:
             key, value = row

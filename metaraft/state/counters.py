@@ -88,14 +88,15 @@ class Counters:
         self._buckets: dict[str, Bucket | None] = {}
 
     def next_revision(self, space: int) -> int:
-        """Increment the revision of a space, for a new mutation, and return it."""
+        """Increment the metadata revision of a space (a partition of the metadata) for a new mutation, and return
+        it."""
         row = self.spaces[space]
         row.revision += 1
         self._changed_spaces.add(space)
         return row.revision
 
     def revision(self, space: int) -> int:
-        """Return the newest revision of a space."""
+        """Return the newest metadata revision of a space (a partition of the metadata)."""
         return self.spaces[space].revision
 
     def bump_access_revision(self) -> None:

@@ -72,7 +72,8 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
         return changed
     counters.put_disk(msgspec.structs.replace(old, state="removed", down_since_ms=None))
     seat = old.seat or old.disk_id
-    # `seat` is the id of the first disk in this position, so it is empty if that disk returns.
+    # `seat` is the id of the original disk in a chain of replacements. It is empty for the original disk itself, also
+    # when that disk returns.
     seat = b"" if seat == disk.disk_id else seat
     counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat, pool=old.pool))
     return _request_replica_scan(counters, space)
@@ -190,7 +191,7 @@ def record_replica_scan_result(counters: Counters, space: int, command: RecordUn
         return refused("DisksChanged", f"a disk was replaced at revision {before.since}, after the count had begun")
     after = UnderReplicated(before.since, command.chunks, command.lost, before.grown)
     if command.chunks == 0 and command.revision < before.grown:
-        # The scan started before a scheme changed, so another scan is needed.
+        # The replica scan started before a redundancy scheme changed, so another scan is needed.
         after = UnderReplicated(before.since, grown=before.grown)
     if after.chunks == 0:
         counters.rows.delete(key)

@@ -135,7 +135,8 @@ def record_report_failure(counters: Counters, bucket: Bucket, command: FailInven
     if not command.is_final and date_ms < new.error_ms + RETRY_REPORT_MS:
         return _replace_inventory(counters, bucket, old, replace(new, due_ms=date_ms + RETRY_STEP_MS))
     due_ms = _next_report_due_ms(old.definition, date_ms)
-    # Only a report without files is retried hourly, so that retries do not fill the destination.
+    # Only an inventory report that has written no files is retried hourly, so that retries do not fill the destination
+    # bucket with partial reports.
     if due_ms is not None and (report is None or not report.files):
         due_ms = min(due_ms, date_ms + RETRY_REPORT_MS)
     return _replace_inventory(counters, bucket, old, replace(new, due_ms=due_ms, running=None))

@@ -325,7 +325,8 @@ class JobStepApplier:
         )
 
     def apply_step(self, step: JobStep, counts: Counts) -> Failed | None:
-        """Apply one step and add it to `counts`. Returns the error if the step cannot be applied, or None."""
+        """Apply a job's step for one object key, and add the outcome to `counts`. Returns the error if the step cannot
+        be applied, or None."""
         key = self.scope.target_key(step.key)
         source, old = map(current_object_in_view, self.views(), (step.key, key))
         if version_fingerprint(source) != step.source and self.scope.point is not None:

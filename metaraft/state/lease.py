@@ -32,7 +32,7 @@ HOLDER_BYTES_MAX = 255
 
 
 class WithEpoch(Protocol):
-    """A steward's command, which carries an epoch as its fencing token."""
+    """A steward's command, which carries the epoch of the steward's lease as its fencing token."""
 
     @property
     def epoch(self) -> int: ...

@@ -389,7 +389,8 @@ class Machine:
                 f"the rows are at level {self._counters.state.level}; this program knows up to {LEVEL}"
             )
         self.results = CommandResultStore(rows, self._counters.state.turn)
-        self._has_checked_versions = False  # whether the command versions in the current batch are already validated
+        # Whether the feature levels of the commands in the current batch are already validated.
+        self._has_checked_versions = False
         self.changes = 0
         """The number of executed commands, excluding the periodic commands of an idle steward. It is not stored in any
         row."""
@@ -405,7 +406,7 @@ class Machine:
         return self._counters.state.level
 
     def revision(self, space: int = DEFAULT_SPACE) -> int:
-        """Return the newest revision of a space."""
+        """Return the newest metadata revision of a space (a partition of the metadata)."""
         return self._counters.revision(space)
 
     def apply(self, entry: bytes | DecodedBatch) -> list[bytes]:
@@ -428,7 +429,7 @@ class Machine:
             if batch.reading.ends_pause and state.level >= 4:
                 state.clock = state.clock.with_downtime_counted()
         self.results.delete_expired(state)
-        kept: dict[bytes, bytes] = {}  # new results by idempotency key
+        kept: dict[bytes, bytes] = {}  # new command results, keyed by idempotency key
         expiry_ms = 0
         results = []
         for envelope in batch.envelopes:

@@ -44,9 +44,9 @@ def set_key_registry(counters: Counters, space: int, command: SetRegistry) -> Re
 
 
 def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) -> Result:
-    """Replace the files that all hosts share, if they are encrypted for exactly the hosts in the registry.
+    """Replace the files that all hosts share, if they are encrypted for exactly the hosts in the registry of node keys.
 
-    The check ensures that no new revision is encrypted for a host whose keys were revoked.
+    The check ensures that no new revision of the files is encrypted for a host whose keys were revoked.
     """
     files = command.files
     if files.revision != read_shared_files(

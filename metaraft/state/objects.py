@@ -365,7 +365,7 @@ def _add_delete_marker(
 
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
-    """Replace the tags of a version. The version keeps its revision."""
+    """Replace the tags of an object version. The version keeps its metadata revision."""
     found = check_prefix_not_busy(bucket, command.key) or find_readable_version(
         counters, bucket, command.key, command.which
     )
@@ -377,7 +377,7 @@ def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
 
 
 def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
-    """Replace the ACL of a version. The version keeps its revision."""
+    """Replace the ACL of an object version. The version keeps its metadata revision."""
     failed = invalid_acl(command.acl) or check_prefix_not_busy(bucket, command.key)
     found = failed or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
@@ -386,7 +386,7 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
 
 
 def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> Result:
-    """Replace the object lock retention of a version. The version keeps its revision."""
+    """Replace the object lock retention of an object version. The version keeps its metadata revision."""
     failed = invalid_lock(bucket, Lock(command.retention))
     found = failed or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
@@ -398,7 +398,7 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
 
 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
-    """Set or remove the legal hold of a version. The version keeps its revision."""
+    """Set or remove the legal hold of an object version. The version keeps its metadata revision."""
     found = invalid_lock(bucket, Lock()) or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found

@@ -185,7 +185,7 @@ def record_delivery(counters: Counters, space: int, command: RecordDelivery) -> 
     assert found is not None, "a version leaves the backlog when it is removed"
     before = found.version.delivery_on_link(link.link_id)
     assert before is not None, "a version in a backlog has a delivery"
-    # The version was queued again after this attempt started.
+    # The version was queued for replication again after this attempt to send it had started.
     if before.origin is not None and before.origin.revision > command.turn:
         return Done(counters.revision(space))
     if command.is_missing and resend_version(counters, location.bucket, link, command.key, found.version):

@@ -9,7 +9,7 @@ Rules:
   again, so two clusters that replicate to each other do not loop.
 * A replica is written only if it is newer than the key's newest version. So a repeated or late request has no effect.
 * A change of tags or lock is sent to each site that has the version, except the site that the change came from.
-* A delete marker that a lifecycle rule added never hides a replica that a target had before.
+* A delete marker that a lifecycle rule added never hides a replica that a target already has.
 * The counters of a link are exact.
 """
 
@@ -222,7 +222,8 @@ def may_be_lifecycle_marker(bucket: Bucket, version: Version) -> bool:
 
 
 def _enqueue_key_ahead_of_scan(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
-    """Queue the existing versions of one key before the scan reaches the key, unless it has too many versions.
+    """Queue the existing versions of one key for replication before the scan for existing versions reaches the key,
+    unless the key has too many versions.
 
     Returns whether the key is ready to be sent.
     """
@@ -248,7 +249,8 @@ def mark_link_copying_existing_versions(counters: Counters, space: int, link_id:
 
 
 def prioritize_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
-    """Give the waiting versions of an already replicated key priority over the existing versions of other keys."""
+    """Give the versions of an already replicated key that wait in the replication backlog priority over the versions of
+    other keys that existed before the replication rule."""
     if _is_copying_existing_versions(counters, link) and stored.next_backlog_entry(
         counters.rows, bucket.space, link.link_id, key
     ):
@@ -303,8 +305,9 @@ def _mark_version_unreplicable(counters: Counters, bucket: Bucket, link_id: int,
 
 
 def _offset_unreplicable_count(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
-    """If a version outside the backlog was counted as impossible to replicate on a link, offset that count by
-    incrementing the link's `settled`. Call this when the version is deleted or queued again."""
+    """If an object version outside the replication backlog was counted as impossible to replicate on a link, cancel
+    that count by incrementing the link's offsetting counter, `settled`. Call this when the version is deleted or queued
+    again."""
     delivery = version.delivery_on_link(link_id)
     if delivery is not None and delivery.state == "failed" and counters.state.level >= LINK_VERIFICATION_LEVEL:
         link = get_link(counters, bucket.space, link_id)

@@ -53,8 +53,8 @@ def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str
 def resend_version(
     counters: Counters, bucket: Bucket, link: Link, key: str, version: Version, *, overwrites: bool = False
 ) -> bool:
-    """Queue a version to be replicated again, followed by the key's current version. Returns whether the rules allow
-    that."""
+    """Queue a version to be replicated again, followed by the key's current version. Returns whether the replication
+    rules allow the version to be sent."""
     newest = read_newest_versions(counters, bucket, key, KEY_VERSIONS_MAX)
     current = next((one for one in newest if may_replicate(counters, bucket, link, key, one)), None)
     if current is None or not may_replicate(counters, bucket, link, key, version):

@@ -87,7 +87,8 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
         if _is_share_owned_by_sender(one, command) or is_lease_unexpired(counters, one.renewed_ms)
     }
     own, epoch = held.get(command.holder), shares.epoch
-    # The command is delayed, or comes from another process with the same name, so it gets no work.
+    # The renewal command is delayed, or comes from another process with the same steward name, so its sender gets no
+    # share of the background work.
     if own is not None and not _is_share_owned_by_sender(own, command):
         return ShareGranted(lease_epoch, NO_SHARE)
     if own is None and not lease_epoch and read_lease(counters).holder == command.holder:

@@ -84,8 +84,9 @@ def apply_transaction(apply: CommandHandler, counters: Counters, space: int, com
                 result = refused("TransactionTooLarge", message)
             if isinstance(result, Failed):
                 log.undo()
-                # NotDurable must not be a refusal here. A refusal is stored under the idempotency key, and would also
-                # be returned to the retry that copies the bytes.
+                # NotDurable must be a retryable error here, not a final refusal. A refusal is stored under the
+                # idempotency key, so it would also be returned when the caller retries with newly stored bytes instead
+                # of shared chunks.
                 kind = "unavailable" if result.code == "NotDurable" else result.kind
                 return replace(result, kind=kind, detail={"operation": str(number), "request": command.request})
             assert isinstance(result, ObjectDone), "each operation is about one object"

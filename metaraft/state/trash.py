@@ -104,7 +104,8 @@ def _set_upload_reference_count(
 
 
 def add_trash(counters: Counters, space: int, revision: int, trash: TrashRow) -> None:
-    """Write the trash row of the mutation `revision`, unless the row would be empty. Call this once per mutation."""
+    """Write the trash row that lists the parts which the mutation `revision` has removed, so that their chunk
+    references are released later. An empty row is not written. Call this once per mutation."""
     if trash.rows or [part for part in trash.parts if part.chunks]:
         counters.rows.insert(trash_key(space, revision), encode_row(trash))
 

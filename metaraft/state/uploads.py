@@ -186,7 +186,7 @@ def _find_earlier_completion(counters: Counters, bucket: Bucket, command: Comple
     assembly = find_assembly(counters, bucket.space, _stored_upload_id(counters, location, command.upload_id))
     if assembly is None:
         return None
-    # Revisions are unique, so this finds nothing if the upload belongs to another key.
+    # Metadata revisions are unique, so this lookup finds no version if the upload belongs to another object key.
     found = find_version_by_revision(counters, location, assembly.revision)
     if found is None or found.version.etag != ((command.original and command.original.etag) or command.etag):
         return None

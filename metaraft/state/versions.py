@@ -223,7 +223,8 @@ def find_copy_source(
     bucket = counters.bucket_in_space(space, name)
     if isinstance(bucket, Bucket):
         found = find_readable_version(counters, bucket, key, which)
-    elif counters.state.level < 3:  # earlier releases do not support aliases, and their error message differs
+    # Earlier releases do not support snapshot aliases as bucket names, and their error message differs.
+    elif counters.state.level < 3:
         return bucket
     else:
         view = view_of_alias(counters.rows, space, name, (counters.state, counters.revision(space)))

@@ -48,7 +48,7 @@ class AddHolders(Command[Done], frozen=True, tag="add_holders"):
     chunks: tuple[StoredChunk, ...]
 
     level_min, heavy, grows = 1, False, True
-    # Affects no read: the command only adds replica locations, and a read need not return all of them.
+    # The command affects no read: it only adds replica locations, and a read need not return all locations.
     changed_keys = ()
 
 

@@ -98,7 +98,7 @@ class RewrapKeys(Command[Done], frozen=True, tag="rewrap_keys"):
 
     @property
     def changed_keys(self) -> tuple[()]:
-        return ()  # the unwrapped object key stays the same
+        return ()  # no read is affected, because the unwrapped encryption key of each object stays the same
 
 
 class SetObjectKey(Command[ObjectDone], frozen=True, tag="set_object_key"):

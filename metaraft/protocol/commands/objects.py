@@ -114,7 +114,7 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     lock: Lock | None = None
     encryption: Encryption | None = None
     storage_class: str = ""
-    """The storage class of the copy, or empty for STANDARD. The source's class is never copied."""
+    """The storage class of the copied object, or empty for STANDARD. The source object's class is never inherited."""
 
     added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "storage_class": 3}
     level_min, heavy, grows = 1, True, True

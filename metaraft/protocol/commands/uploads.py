@@ -57,7 +57,7 @@ class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     chunks: tuple[StoredChunk, ...] = ()
 
     level_min, heavy, grows = 1, False, True
-    # Affects no read: the command only adds replica locations, and a read need not return all of them.
+    # The command affects no read of an object, because the part is not readable until its upload is completed.
     changed_keys = ()
 
 

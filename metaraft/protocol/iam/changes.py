@@ -53,19 +53,19 @@ that lists it is invalidated by any change of access rules."""
 
 
 def access_key_subject(access_key: str) -> Subject:
-    """Return the hash (subject) under which changes to an access key are tracked."""
+    """Return the hash that identifies an access key (as a subject) in the list of recent access rule changes."""
     return _hash_subject("key", "", access_key)
 
 
 def user_subject(name: str) -> Subject:
-    """Return the hash (subject) under which changes to a user are tracked. User names are unique in the cluster, so no
-    account is needed."""
+    """Return the hash that identifies a user (as a subject) in the list of recent access rule changes. User names are
+    unique in the cluster, so no account is needed."""
     return _hash_subject("user", "", name)
 
 
 def entity_subject(entity: Entity) -> Subject:
-    """Return the hash (subject) under which changes to a user, group, role, managed policy or instance profile are
-    tracked."""
+    """Return the hash that identifies a user, group, role, managed policy or instance profile (as a subject) in the
+    list of recent access rule changes."""
     return (
         user_subject(entity.name) if entity.kind == "user" else _hash_subject(entity.kind, entity.account, entity.name)
     )
@@ -73,19 +73,21 @@ def entity_subject(entity: Entity) -> Subject:
 
 @lru_cache(maxsize=1024)
 def bucket_subject(name: str) -> Subject:
-    """Return the hash (subject) under which changes to a bucket's access rules are tracked."""
+    """Return the hash that identifies a bucket (as a subject) in the list of recent access rule changes."""
     return _hash_subject("bucket", "", name)
 
 
 @lru_cache(maxsize=1024)
 def named_key_subject(name: str) -> Subject:
-    """Return the hash (subject) under which changes to a named encryption key are tracked."""
+    """Return the hash that identifies a named encryption key (as a subject) in the list of recent access rule
+    changes."""
     return _hash_subject("named key", "", name)
 
 
 @lru_cache(maxsize=256)
 def edge_subject(name: str) -> Subject:
-    """Return the hash (subject) under which the removal of an edge is tracked."""
+    """Return the hash that identifies an edge server (as a subject) in the list of recent access rule changes, which
+    records its removal."""
     return _hash_subject("edge", "", name)
 
 

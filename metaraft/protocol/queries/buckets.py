@@ -22,8 +22,8 @@ class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):
 
 
 class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
-    """A bucket and its access settings (`ACCESS_SETTINGS`) by name. A setting that the bucket does not have is missing
-    from `settings`."""
+    """A bucket and its access settings (`ACCESS_SETTINGS`), keyed by name. A setting that the bucket does not have is
+    missing from `settings`."""
 
     bucket: Bucket
     settings: dict[str, bytes]

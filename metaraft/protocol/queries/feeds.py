@@ -7,7 +7,7 @@ from metaraft.protocol.feed import Change, Feed, Subscription
 from metaraft.protocol.model import Bucket
 
 OLDEST_CURSOR = 0
-"""The special cursor that starts at the oldest change that the feed still stores."""
+"""The special cursor that starts at the oldest change that a bucket's change feed still stores."""
 
 
 class Backlog(msgspec.Struct, frozen=True, array_like=True):

@@ -9,7 +9,7 @@ from metaraft.protocol.rewrites import QueuedRewrite, RewriteProgress
 
 
 class RewritesFound(msgspec.Struct, frozen=True, tag="rewrites_found"):
-    """The rewrite progress of each bucket, by bucket name."""
+    """The rewrite progress of each bucket, keyed by bucket name."""
 
     buckets: dict[str, RewriteProgress]
 

@@ -7,8 +7,8 @@ from metaraft.protocol.slices import Share
 
 
 class StewardSharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
-    """The current part of the background work of each steward, by steward name. `shares` is None below feature level
-    4."""
+    """The part of the background work that is currently assigned to each steward, keyed by steward name. `shares` is
+    None below feature level 4."""
 
     shares: dict[str, Share] | None
 

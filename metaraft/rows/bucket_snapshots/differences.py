@@ -71,7 +71,8 @@ def is_same_object(one: Version, other: Version) -> bool:
         return False
     if _need_different_keys(one.encryption, other.encryption):
         return False
-    # Equal ETags are not enough, because an MD5 collision can be crafted. So the checksums are compared too.
+    # Equal ETags do not prove equal content, because an MD5 collision can be crafted. So the checksums are compared
+    # too.
     pairs = [(one.checksums[name], other.checksums[name]) for name in one.checksums.keys() & other.checksums.keys()]
     return all(first == second for first, second in pairs if first.type == second.type)
 

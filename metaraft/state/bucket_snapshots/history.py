@@ -48,7 +48,8 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
 
 
 def record_change_time(counters: Counters, bucket: Bucket, revision: int) -> None:
-    """Record the time of the change `revision`, in a bucket that has its history enabled.
+    """Record when the change with this `revision` was made, so that the bucket's history can map times to revisions.
+    The bucket must have its history enabled.
 
     If the clock has gone back slightly, the change gets the latest time recorded so far.
     """

@@ -82,7 +82,7 @@ def _is_pinned_by_job(counters: Counters, bucket: Bucket, snapshot: Snapshot) ->
 def _check_snapshot_limit(counters: Counters, bucket: Bucket, schedules: list[Schedule], more: int) -> Failed | None:
     """Return the error TooManySnapshots if `more` additional snapshots would exceed the bucket's limit, or None.
 
-    The snapshots that the schedules may keep are reserved within the limit.
+    The snapshots that the bucket's snapshot schedules may keep count towards the limit even before they are taken.
     """
     periods = {one.every_ms for one in schedules}
     others = sum(one.every_ms not in periods for one in snapshots_of(counters.rows, bucket))
@@ -107,7 +107,7 @@ def _write_snapshot(counters: Counters, bucket: Bucket, label: str, every_ms: in
 
 
 def _delete_snapshot(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> int:
-    """Remove a snapshot, and return the revision of this mutation."""
+    """Remove a bucket snapshot, and return the metadata revision of the removal."""
     rows, revision = counters.rows, counters.next_revision(bucket.space)
     rows.delete(snapshot_key(bucket, snapshot.revision))
     rows.delete(snapshot_label_key(bucket, snapshot.label))

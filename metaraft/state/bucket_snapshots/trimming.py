@@ -79,7 +79,8 @@ def _delete_unneeded_rows_batch(counters: Counters, bucket: Bucket, timeline: Ti
         islice(rows.scan(ended_index_prefix(bucket, after + 1), ended_index_prefix(bucket, through + 1)), BATCH_ROWS)
     )
     snapshots = _snapshot_revisions(counters, bucket) if batch else []
-    if batch:  # the cursor is a revision, so a batch must not end between two rows of the same revision
+    # The trimming cursor is a metadata revision, so a batch must not end between two rows of the same revision.
+    if batch:
         batch += rows.scan(batch[-1][0] + b"\x00", prefix_range_end(batch[-1][0]))
     for key, row_key in batch:
         after = int.from_bytes(key[VERSION_HEAD_BYTES : VERSION_HEAD_BYTES + REVISION_BYTES])

@@ -33,7 +33,8 @@ _CHANGED_KIND_BY_COMMAND: dict[type, ChangeKind] = {
 
 
 def append_feed_change(counters: Counters, bucket: Bucket, key: str, version: Version, kind: ChangeKind) -> None:
-    """Append a change to the bucket's feed, under the newest revision. Does nothing if the feed is off."""
+    """Append a change of an object to the bucket's change feed, keyed by the newest metadata revision. Does nothing if
+    the feed is off."""
     if not bucket.feed:
         return
     feed, revision = get_enabled_feed(counters, bucket), counters.revision(bucket.space)

@@ -29,7 +29,7 @@ from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_reference
 
 
-# Not typed as the union of all commands, which mypy takes seconds to narrow.
+# `command` is not typed as the union of all command classes, because mypy takes seconds to narrow that union.
 def changed_subjects(command: Command[object]) -> Subjects:
     """Return the subjects (users, keys, buckets and so on) whose access rules a command has changed.
 

@@ -47,10 +47,10 @@ class Writer(Protocol):
     state: State
 
     def next_revision(self, space: int) -> int:
-        """Increment the revision of a space and return it."""
+        """Increment the metadata revision of a space (a partition of the metadata) and return it."""
 
     def revision(self, space: int) -> int:
-        """Return the newest revision of a space."""
+        """Return the newest metadata revision of a space (a partition of the metadata)."""
 
     def bump_access_revision(self) -> None:
         """Increment the access revision, because access rules have changed."""
