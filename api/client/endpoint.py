@@ -131,7 +131,7 @@ def _require_cluster_files_readable(folder: Path) -> None:
         refuse_root_owned_files(folder)
         raise wrong_user_error(folder) from None
     except OSError:
-        return  # the command reports this error itself if it needs the file
+        return  # the command reports an unreadable file itself if it needs that file
 
 
 def _host_file_versions(folder: Path) -> list[tuple[int, int] | None]:
@@ -150,7 +150,8 @@ def _wait_until_host_files_saved(folder: Path, before: object) -> None:
             wait_until_saved_to_drives,  # imported lazily: slow to import, and seldom needed
         )
 
-        # Do not wait if another Unix user owns the folder: this command cannot have made the changes.
+        # Do not wait for the host's files to be saved if another Unix user owns the folder: this command cannot have
+        # changed them.
         if folder.stat().st_uid == os.geteuid():
             wait_until_saved_to_drives(folder)
 
@@ -446,9 +447,9 @@ def _read_aws_profile() -> dict[str, str]:
         parser = RawConfigParser(default_section="")
         try:
             parser.read_string(read_text(os.path.expanduser(file)))
-        except (Error, UnusableFile) as error:  # the error's text may quote a secret
+        except (Error, UnusableFile) as error:  # do not show the parser's error text, which may quote a secret key
             raise Refused("NoProfile", f"{file} is not a valid AWS profile file ({type(error).__name__})") from None
-        except OSError:  # either file may be missing
+        except OSError:  # either of the two AWS profile files may be missing
             continue
         if parser.has_section(section):
             found |= parser[section]

@@ -53,7 +53,7 @@ def connect_to_first_available(
     for wait_s in (CONNECT_S, share_s) if len(servers) > 1 and share_s > CONNECT_S else (share_s,):
         for server in servers:
             if server in errors and not isinstance(errors[server], TimeoutError):
-                # The second attempt at all servers retries only those that timed out, in case the network is slow.
+                # The second pass over the servers retries only those that timed out, in case the network is slow.
                 continue
             try:
                 connected = connect(server, wait_s)

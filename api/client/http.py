@@ -240,7 +240,8 @@ class Client:
                 # close the connection.
                 if not http_status_of(error):
                     self.close()
-                if unknown is not None:  # the earlier attempt may have succeeded, and even caused this refusal
+                # An earlier attempt of this request may have succeeded, and even caused this refusal.
+                if unknown is not None:
                     raise OutcomeUnknown(
                         error.code,
                         f"{error.message}; but an earlier attempt may have happened ({unknown.message})",

@@ -35,7 +35,8 @@ JOBS = 4
 ATTEMPTS = 8
 """The number of attempts per request of a multipart upload.
 
-They span about 35 s, which is enough for a killed server to restart, because the restart backoff is at most 10 s.
+The attempts span about 35 s, which is enough for a killed server to restart, because the restart backoff is at most 10
+s.
 """
 
 

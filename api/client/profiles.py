@@ -74,7 +74,7 @@ def read(name: str) -> Profile:
         return decode_json(profile_file(name).read_bytes(), Profile)
     except FileNotFoundError:
         raise _missing_profile_error(name) from None
-    except ValueError:  # the error's text may quote the secret
+    except ValueError:  # do not show the parser's error text, which may quote the secret key
         raise Refused(
             "NoProfile", f"{profile_file(name)} is damaged; run `trilith login URL --name {name}` to recreate it"
         ) from None

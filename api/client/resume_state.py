@@ -44,7 +44,7 @@ class ResumeFile:
         self._descriptor = descriptor
 
     def read(self) -> UploadState | None:
-        """Return the stored state, or None if the file is empty or invalid."""
+        """Return the saved state of the upload, or None if the file is empty or invalid."""
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         raw = os.read(self._descriptor, _BYTES_MAX)
         try:
@@ -53,14 +53,14 @@ class ResumeFile:
             return None
 
     def write(self, state: UploadState) -> None:
-        """Store the state durably."""
+        """Durably save the state of the upload."""
         self.clear()
         os.lseek(self._descriptor, 0, os.SEEK_SET)
         os.write(self._descriptor, msgspec.json.encode(state))
         sync_file(self._descriptor)
 
     def clear(self) -> None:
-        """Remove the state."""
+        """Remove the saved state of the upload."""
         os.ftruncate(self._descriptor, 0)
 
 

@@ -21,7 +21,7 @@ def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[Searc
     """
     path, query, last = bucket_path(name.bucket) + "/search", _search_query(name, wanted), ""
     try:
-        while True:  # pages by hand, because `iter_pages` would drop an empty pattern from the query
+        while True:  # fetch the pages by hand, because `iter_pages` would drop an empty pattern from the query
             yield (page := decode(client.call("GET", path, query=query), SearchPage))
             if page.cursor is None:
                 return

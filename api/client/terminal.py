@@ -97,7 +97,7 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.UNAVAILABLE
         case Corrupt():
             return CommandExit.CORRUPT
-        # These errors have HTTP status 403, but are not permission problems.
+        # These error codes have HTTP status 403, but are not permission problems.
         case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):
             return CommandExit.REFUSED
         case _ if status in ("401", "403") or error.code == "NoKeys":

@@ -88,7 +88,8 @@ def validate_root_key(found: Credentials, source: str) -> Credentials:
         )
     if ACCESS_KEY.fullmatch(found.account_id):
         return found
-    return Credentials(found.access_key, secret, "root")  # the given account id would not be valid in ACLs and headers
+    # Use the account id "root": the user's own id would not be valid in ACLs and headers.
+    return Credentials(found.access_key, secret, "root")
 
 
 def public_endpoint(config: Config, host: str) -> str:

@@ -107,7 +107,7 @@ class _HostAddress:
     async def wait_changed(self) -> None:
         """Wait until a command has recorded a new address for this host, or until the host has its lost address
         again."""
-        # Poll in any case, because the cluster may open to other hosts later.
+        # Poll for address changes even on a single machine, because the cluster may open to other hosts later.
         pause_s = SCAN_INTERVAL_S / 2 if is_reachable_by_other_hosts(self._cluster_config) else SCAN_INTERVAL_S
         while pending_address_change(self._cluster_config) in (None, self._change):
             await trio.sleep(_RECHECK_S if self.left_out else pause_s)
@@ -290,7 +290,7 @@ async def _check_readiness(
         return NotReadyReasons(serves, failed) if failed else None, 0
 
     def request_status() -> readiness.StatusJson:
-        # The keys are read each time: a host that was down may receive a new root key while it starts.
+        # Read the root key for each check: a host that was down may receive a new root key while it starts.
         with Client(local_root_access(config, supervisor.endpoints.operator), timeout_s=_STATUS_TIMEOUT_S) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
 
@@ -308,7 +308,7 @@ def _report_readiness(supervisor: Supervisor, found: NotReadyReasons | None, con
     """Write the endpoints file, notify systemd, and print the outcome."""
     write_endpoints(Path(config.base), endpoints := replace(supervisor.endpoints, missing=found))
     supervisor.changed.set()
-    # `systemctl start` waits for this, and a script may start the next host only afterwards.
+    # `systemctl start` waits for the readiness notification, and a script may start the next host only afterwards.
     if readiness.exit_code(found) is not CommandExit.UNAVAILABLE:
         notify("READY=1")
     notify(f"STATUS={' '.join(readiness.describe_not_ready_reasons(found).split()) if found else ''}")

@@ -21,7 +21,7 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     """
     act_as_owner(folder := spec.folder, starts=True)
     refuse_if_autojoin_waiting(folder)
-    # An existing host must start even if some of its drives are missing.
+    # A host that already has a cluster must start even if some of its drives are missing.
     is_repeated = serves and os.path.exists(folder / FILE_NAME)
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):
         prepare_folder(folder, Path(named))

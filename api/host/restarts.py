@@ -66,7 +66,7 @@ class RestartWaiter:
         deadline, done = began + STALLED_S, set[str]()
         while True:
             found = await read_workers(nodes, is_command=True)
-            # Recomputed each time, in case the wall clock is adjusted.
+            # Recompute the time of the change on each poll, in case the wall clock is adjusted.
             changed_at = time.time() - (trio.current_time() - began)
             awaited = self._running | found.settings_checked_at.keys()
             settled = {name for name in awaited if _is_done_restarting(found, name, changed_at)}

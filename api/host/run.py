@@ -205,7 +205,7 @@ def _run_nodes_once(
         supervisor = Supervisor(config, say=print_message, ports=ports, early=early)
         if forks:
             supervisor.fork_children()
-        unblock_stderr()  # must come after the forks, because it starts threads
+        unblock_stderr()  # must run after the nodes are forked, because it starts threads
         try:
             return trio.run(foreground.run_nodes, supervisor, cluster_config, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:

@@ -49,7 +49,8 @@ def _run_in_context[C, T](opened: AbstractAsyncContextManager[C], act: Callable[
         async with opened as connections:
             try:
                 found = await act(connections)
-            except (TrilithError, OSError) as error:  # raised later, because the nursery would wrap it in a group
+            # Raise the error outside the nursery, which would wrap it in an exception group.
+            except (TrilithError, OSError) as error:
                 found = error
         return found
 

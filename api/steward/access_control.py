@@ -19,7 +19,7 @@ def build_steward_access_control(
     """Build the same access control objects that an API process uses, for the root account with the id `root`."""
     try:
         root_key = read_credentials(config.path(config.identity.credentials))
-    except Refused:  # this host has no API; the root secret is only needed for root's temporary credentials
+    except Refused:  # this host has no API process; the root secret is only needed for root's temporary credentials
         root_key = Credentials(root, random_credentials().secret_key)
     regions, external = Regions(config.s3.region), ExternalUsers(config, meta, root_key.account_id)
     return build_access_control(meta, sealer, root_key, regions.region_of, external.resolve_principal)

@@ -84,7 +84,7 @@ class ScheduledBackups:
         except (OSError, subprocess.CalledProcessError) as error:
             reason = error.output or str(error) if isinstance(error, subprocess.CalledProcessError) else str(error)
             _log.warning("backup_failed", destination=record.destination, reason=reason[-2000:])
-            # Back off here, since a process that failed to start has recorded no backoff.
+            # Back off here, because a backup process that failed to start has recorded no backoff in the metadata.
             await trio.sleep(RETRY_MS / 1000)
         self._busy.remove(record.destination)
 
@@ -110,8 +110,8 @@ def host_name(config: Config) -> str:
 
 
 def start_delay_s(record: BackupRecord, host: str) -> float:
-    """Return how long this host should leave a due backup to the other hosts. Blocks if the destination's file system
-    hangs."""
+    """Return how long this host should wait before it starts a due backup, so that another host can start it first.
+    Blocks if the destination's file system hangs."""
     if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
         has_lost_it = record.good is not None and record.good.host == host
         return DELAY_AFTER_FAILURE_S if has_lost_it else DELAY_WITHOUT_FOLDER_S

@@ -20,7 +20,8 @@ class ReloadingSealer(Sealer):
 
     @property
     def _keys(self) -> list[DerivedKey]:
-        # Stat before reading the keys, so that the next use detects any later change.
+        # Stat the key file before reading the keys, so that the next use of the keys detects any later change to the
+        # file.
         version = file_version(self._file)
         if version is None or version != self._version:
             self.replace_keys(*read_cluster_keys(self._file).all)

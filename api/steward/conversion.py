@@ -19,7 +19,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import ConvertChunks
 
 POLL_S = 2.0
-"""How often the steward checks if there is something to convert."""
+"""How often the steward checks for buckets whose objects must be converted to a new redundancy scheme or encryption."""
 
 REFERENCES_PER_COMMAND = 1000
 """Number of chunk references that one `ConvertChunks` command moves. It is the most that the metadata allows."""

@@ -41,7 +41,7 @@ async def sync_disk_attributes(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) 
         if disk.capacity is None:
             changes.append(ChangeDisk(disk.disk_id, capacity=status.capacity))
         else:
-            with suppress(TrilithError):  # the next step tries again
+            with suppress(TrilithError):  # the next synchronization of the disk attributes tries again
                 await node.set_capacity(disk.capacity, deadline=meta.deadline())
     for change in changes + drive_label_changes(disks, drives):
         with suppress_refused("NoSuchDisk"):
@@ -51,7 +51,7 @@ async def sync_disk_attributes(meta: MetaCalls, nodes: Nodes, space: SpaceInfo) 
 def drive_label_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) -> list[ChangeDisk]:
     """Return the commands that update the disks' drive labels. `drives` has the system's name for the drive of each
     disk that responds. Does no I/O."""
-    if len(drives) < len(disks):  # keep the labels, so that no chunk moves merely because a disk is down
+    if len(drives) < len(disks):  # keep the drive labels, so that no chunk moves merely because a disk is down
         return []
     groups = group_by(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
     # Labels are needed only if a zone has several drives; otherwise the zones already separate the drives.

@@ -38,7 +38,7 @@ class DownDisks:
         return Worker("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
 
     async def _step(self, epoch: int) -> float:
-        with suppress_refused("LevelTooLow"):  # at level 1 the metadata cannot store that a disk is down
+        with suppress_refused("LevelTooLow"):  # at feature level 1 the metadata cannot store that a disk is down
             await self.record_state_changes(epoch)
         return self._timings.reconnect_s
 

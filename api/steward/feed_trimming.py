@@ -60,7 +60,7 @@ class FeedTrimming:
         for state, allowed in zip(feeds, allowed_bytes_per_feed(feeds, self._cap_bytes), strict=True):
             is_over = state.stored.bytes > allowed
             if is_over or state.feed.full or self._has_outdated_entries(state):
-                # Changes that the feed has recorded since it was listed are left to the next step.
+                # Changes that the feed has recorded since it was listed are trimmed in the worker's next step.
                 excess = state.feed.bytes - allowed if is_over else 0
                 command = TrimFeed(state.feed.bucket_id, self._retention_ms, excess, epoch)
                 is_behind |= (await self._meta.commit(command)).more

@@ -96,7 +96,7 @@ class GarbageCollector:
         self._registered: set[bytes] = set()
         self._marked_to: int | None = None  # all garbage below this revision has been marked at least once
         self._mark_all_at = -math.inf
-        self._began = -math.inf  # when the last complete round began
+        self._began = -math.inf  # when the last complete round of garbage collection began
         self._sent_in_pause = 0
         self._follow_ups = deque[float]()
 
@@ -123,7 +123,7 @@ class GarbageCollector:
             return round_s
         if now >= self._began + round_s:
             tally = GarbageRoundCounts()
-            self._began = -math.inf  # a round that fails stays due
+            self._began = -math.inf  # a garbage collection round that fails stays due
             try:
                 await self.run_round(epoch, tally)
                 self._began = now
@@ -250,7 +250,7 @@ class GarbageCollector:
         """
         space = await self._nodes.space.read(since=trio.current_time())
         horizon = max(space.horizon, self._horizon.revision_at(self._meta.client.state_time_ms))
-        # A backup that starts later cannot hold garbage below this horizon.
+        # A backup that starts later cannot retain garbage below this garbage collection horizon.
         due = min([horizon, *await self._revisions_retained_by_backups()])
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
@@ -297,7 +297,8 @@ class GarbageCollector:
         await self._maybe_schedule_marking_all_garbage(marked_to)
         skipped = {} if "mark again" in round_.running else self._pop_skipped_cursors(queues)
         cursor = await self._mark_garbage_page(round_, queues, horizon, garbage_cursor(marked_to), throttle)
-        if skipped:  # start only after the first page, so that these deletions use the new horizon
+        # Start only after the first page of new garbage is marked, so that the retried deletions use the new horizon.
+        if skipped:
             round_.start(
                 "mark again", partial(self._mark_skipped_garbage, round_, queues, skipped, marked_to), throttle
             )

@@ -73,7 +73,7 @@ class SkippedGarbage:
         self._kept: tuple[bytes, int] | None = None
 
     def record_skipped(self, disk_id: bytes, cursor: bytes) -> None:
-        """Record that a disk has undeleted garbage after this cursor."""
+        """Record that a disk still has undeleted garbage after this cursor of the garbage listing."""
         self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
 
     def record_refused_deletion(self, cursor: bytes) -> None:
@@ -220,7 +220,7 @@ async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) 
     they can forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and does not raise."""
 
     async def send(node: ChunkClient) -> None:
-        with suppress(TrilithError):  # a daemon that misses this horizon gets the next one
+        with suppress(TrilithError):  # a daemon that misses this garbage collection horizon gets the next one
             await node.delete([], horizon, deadline=deadline)
 
     async with trio.open_nursery() as nursery:

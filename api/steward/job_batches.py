@@ -83,7 +83,7 @@ class JobBatchRunner:
             if batch.until is not None:
                 nursery.start_soon(self._plan_batch_ahead, job, batch.until)
             done = await maybe_commit(self._meta.client, command, acting.call, None)
-        if done is None:  # the access rules have changed, so the batch must be planned again
+        if done is None:  # the access rules have changed, so the job's batch must be planned again
             return True
         job.cursor, job.is_checking, job.error = done.job.cursor, done.job.is_checking, ""
         if done.job.state != "running":
@@ -102,7 +102,8 @@ class JobBatchRunner:
     async def _plan_batch_ahead(self, job: BucketJob, after: str) -> None:
         """Plan the next batch while the members apply the current one. Its commit checks that the permissions and keys
         are unchanged."""
-        with suppress(TrilithError):  # the next batch is then planned again, which reports the error
+        # After an error, the next batch is planned again before its commit, which reports the error.
+        with suppress(TrilithError):
             self._planned_ahead[job.job_id, after] = await self._plan_batch(job, after)
 
     def _planner_for(self, root: str) -> tuple[Keyring, BatchPlanner]:

@@ -104,8 +104,8 @@ class Expiration:
         """
         found = await due_scans(self._meta, self._cache.day_ms)
         first, daily = deque[_Scan](), deque[_Scan]()
-        # Run the scans that have examined the fewest rows first, so that no scan starves if time runs out before its
-        # turn.
+        # Run first the lifecycle scans that have examined the fewest rows, so that no scan starves if the step runs out
+        # of time.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
             queue = first if scan.first and scan.cursor is not None else daily
             if isinstance(held, Share):

@@ -86,14 +86,15 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
             notify_ready()
-            timings = config.timings  # the steward never idles if these periods are short, as they are in experiments
+            # The steward never idles if the configured timings are short, as they are in experiments.
+            timings = config.timings
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
             if min(periods) > 10 * IDLE_CHECK_INTERVAL_S:
                 nursery.start_soon(run_idle_tracker, config)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
-            if is_idle():  # commit the state time that has passed since the last renewal
+            if is_idle():  # commit the cluster time that has passed since the last lease renewal
                 with suppress(TrilithError):
                     await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
             working.cancel()

@@ -18,7 +18,7 @@ async def report_removed_disks(config: Config, nodes: Nodes) -> None:
     """Report this host's chunk daemons whose disks were removed, until cancelled. Checks after each change of the
     disks, and then repeatedly until no such daemon is left."""
     while True:
-        with suppress(TrilithError, OSError):  # the next round tries again
+        with suppress(TrilithError, OSError):  # the next check for removed disks tries again
             changed, space = nodes.disks_changed, await nodes.space.read()
             here = await trio.to_thread.run_sync(
                 lambda: local_nodes_only(reload_config(config)), abandon_on_cancel=True

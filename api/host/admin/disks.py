@@ -131,7 +131,7 @@ def add_daemon(
                 f"{config.path(node.directory)} is a disk already, and can only be added back while the cluster is "
                 "running; start the cluster, and run this command again",
             )
-    if plan or info is None:  # in the other cases, `_register_disk` prints the warnings
+    if plan or info is None:  # otherwise `_register_disk` prints the warnings about the new disk
         disks = map(_disk_from_config, config.chunkd) if info is None else info.disks
         # Only the daemon can report its current disk id, so a disk with the same name is not a conflict yet.
         observer.warn(
@@ -160,7 +160,7 @@ def add_daemon(
                 f"--zone {node.zone or node.host}{'' if weight is None else f' --weight {weight}'}"
             )
         return
-    # So that a registered disk is still in cluster.toml after a power cut.
+    # Flush the configuration first, so that a registered disk is still in cluster.toml after a power cut.
     wait_until_saved_to_drives(Path(config.base))
     if read_pid(pid_file(config, node)) is None and not request_start(Path(config.base, RUN_NAME), node.name):
         command = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"

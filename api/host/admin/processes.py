@@ -19,7 +19,7 @@ from cluster.text import plural
 from metaraft.protocol.model import ErasureCoded, Replicated
 from metaraft.protocol.zones import Zones
 
-_START_TIMEOUT_S = 120.0  # the same startup timeout as `trilith up`
+_START_TIMEOUT_S = 120.0  # the same startup timeout as for `trilith up`
 _STATUS_TIMEOUT_S = 5.0  # timeout of the status request
 _SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
 
@@ -182,7 +182,8 @@ def _write_outage_reason(
     """Return the reason why writes to some bucket or storage class would fail with only the daemons `others`, or
     None."""
     name, verb = own.name, "be up"
-    # Not checked when stopping a full disk, so that it can be restarted when all disks are full.
+    # Skip the check for disks that accept new chunks when stopping a full disk, so that it can be restarted when all
+    # disks are full.
     if _accepts_new_chunks(own):
         others, verb = list(filter(_accepts_new_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:

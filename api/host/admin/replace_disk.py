@@ -89,7 +89,8 @@ def replace_disk(
             )
         observer.result_line(f"{name} is running again on its previous disk")
         return
-    planned.raise_if_risky(accepted=lose_chunks)  # must be checked before the folder is formatted
+    # The risk of losing chunks must be checked before the folder is formatted.
+    planned.raise_if_risky(accepted=lose_chunks)
     if planned.risk is not None:
         observer.notice(f"{describe_loss(planned.report)}; they are lost together with the old disk")
     if planned.found is None:

@@ -306,7 +306,7 @@ def _adjust_members(config: Config, staying: Sequence[ServerFolder], leaving: Co
         kept.append(_add_member(_reload_config(config), folder, name))
     if len(kept) < wanted:
         raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
-    # With more members than that, the owner added some manually, so keep them all.
+    # If there are more than `MEMBERS` + 1 members, the owner added some manually, so keep them all.
     if leaving or len(current) <= MEMBERS + 1:
         _remove_members(config, kept[:wanted] if leaving or wanted > 1 else current, staying)
 
@@ -400,7 +400,8 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
-    if (await admin.read_space()).converting:  # check this first, because a conversion adds to the rewrite queue
+    # Check for bucket conversions first, because a conversion adds to the rewrite queue.
+    if (await admin.read_space()).converting:
         return False
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
 

@@ -127,7 +127,7 @@ async def remove_host(
 ) -> bool:
     """Move a host's data and members to other hosts. Returns whether the host's keys are now locked out of the
     cluster."""
-    # Plan again, because the user may have taken long to confirm.
+    # Plan the host's removal again, because the user may have taken long to confirm.
     plan = await plan_removal_of_host(config, host, meta, nodes)
     hand_over = partial(_hand_over_member, MembershipClient(meta), observer)
     return await apply_host_removal(

@@ -122,7 +122,7 @@ def add_backup_run(
             cluster.call(wait_for_other_backup, cluster.admin.meta, name)
         before = cluster.call(find_backup_record, cluster.admin.meta, name)
         has_runs = bool(before.schedule or (before.good and before.good.full))
-        if not has_runs:  # check first, so that a mistyped path is not recorded as a failed backup
+        if not has_runs:  # validate the destination first, so that a mistyped path is not recorded as a failed backup
             _require_valid_destination(cluster, destination_text)
         with _mark_backup_running(cluster, name, scheduled=scheduled) as record:
             scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
@@ -352,7 +352,7 @@ def _write_run_content(
         for _ in range(2):
             lost = _upload_chunks(cluster, destination, catalog, record, rows, lost)
         catalog.write_index()
-        release_memory()  # the threads that compress the metadata cannot reuse the packs' memory
+        release_memory()  # the threads that compress the metadata cannot reuse the memory that the pack files used
         loss = find_lost_objects(rows, lost, destination.scratch)
         id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced_chunks(rows)))
     metadata_parts = destination.write_metadata(name, file)

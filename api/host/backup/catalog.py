@@ -158,8 +158,8 @@ class ChunkCatalog:
             )
 
     def select(self, chunk_ids: Iterable[bytes]) -> ChunkSelection:
-        """Look up the chunks with these ids, which must be sorted. A chunk that was found to be damaged counts as
-        missing."""
+        """Look up the chunks with these ids in the backup's index. The ids must be sorted. A chunk that was found to be
+        damaged counts as missing."""
         entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
         stored, bad, size = SortedLookup(self._by_id), SortedLookup(self._damaged_records), 0
         for chunk_id in chunk_ids:

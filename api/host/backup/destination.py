@@ -193,7 +193,7 @@ class Destination:
         while names := {name for name in untried if name.startswith(tuple(f"keys/{one.hex()}" for one in self.keys))}:
             untried -= names
             for name in names:
-                with suppress(Corrupt):  # reported later, by the first file that needs this key
+                with suppress(Corrupt):  # the damage is reported later, by the first file that needs this cluster key
                     key = self.read(name)
                     self.keys[key_id(key)] = key
                     self.key_files.add(name)
@@ -292,7 +292,7 @@ class Destination:
         self.progress.start("fetching the metadata", run.metadata.size)
         with open(file, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as opened:
             for part in self.read_parts(f"{run.name}.metadata", run.metadata_parts):
-                # Cap the progress, because the expected size excludes the file's footer.
+                # Cap the reported progress, because the expected size excludes the metadata file's footer.
                 self.progress.add(max(0, min(len(part), run.metadata.size - opened.tell())))
                 opened.write(part)
 

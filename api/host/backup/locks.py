@@ -106,7 +106,8 @@ class Lock:
 
     def _write_lock_file(self) -> None:
         began = _now()
-        self._files.append(self._next_file())  # list the file first, because even a failed write may create it
+        # Remember the lock file before writing it, because even a failed write may create it.
+        self._files.append(self._next_file())
         self._store.write(self._files[-1], [SPARSE_CONTENT])
         self.require_still_held()
         self._written_at = began

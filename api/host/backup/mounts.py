@@ -37,7 +37,7 @@ def require_mounted_drive(config: Config, folder: str, *, has_runs: bool) -> Non
 
 
 def record_backup_mount(config: Config, folder: str) -> None:
-    with suppress(OSError):  # without this record, an empty backup folder is refused, which is safe
+    with suppress(OSError):  # without a record of the mount, an empty backup folder is refused, which is safe
         known, mount = _read_recorded_mounts(config), _dedicated_mount(config, folder)
         if known.pop(folder, "") != mount:
             newest = [*known.items(), (folder, mount)][-DESTINATIONS_MAX:]

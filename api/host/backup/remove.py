@@ -86,7 +86,8 @@ class _SpaceReclaimer:
     def run(self) -> None:
         destination, store = self._destination, self._destination.store
         needed = SortedRecords(destination.scratch)
-        for run in self._runs:  # merge run by run, so the scratch files hold each id at most twice
+        # Merge the chunk ids one backup run at a time, so that the scratch files hold each id at most twice.
+        for run in self._runs:
             merged = heapq.merge(needed, destination.chunk_ids(run))
             needed = SortedRecords(destination.scratch, (chunk_id for chunk_id, _ in groupby(merged)))
         live, _, missing = self._catalog.select(needed)

@@ -78,7 +78,8 @@ class BackupScrubber:
             shares = 1
         self._length = self._length or -(-_RING_SIZE // max(1, shares))
         catalog.find_damaged(catalog.select_packs(self._is_due_for_scrub), skips_archived=not everything)
-        if self._destination.lacks_key and self._length < _RING_SIZE:  # any other pack may need the same unknown key
+        # Any other pack may need the same unknown cluster key.
+        if self._destination.lacks_key and self._length < _RING_SIZE:
             self.scrub_packs(catalog, now_ms, everything=True)
 
     def repair_earlier_runs(self, catalog: ChunkCatalog, new: RunManifest) -> RunManifest:

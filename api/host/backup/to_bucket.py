@@ -241,7 +241,7 @@ class _KeyRestorer:
         if damage is not None:
             raise damage
         for marker in plan.markers:
-            # The condition protects an object that has replaced a delete marker with the version id "null".
+            # The write precondition protects an object that has replaced a delete marker with the version id "null".
             with suppress_refused("PreconditionFailed"):
                 self.writer.commit(
                     DeleteObject(

@@ -62,7 +62,7 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
     newest = destination.list_runs({})[-1:]
     if not (news := sorted(destination.damaged.keys() - {name for run in newest for name in run.damaged_files})):
         return True
-    with suppress(TrilithError, OSError):  # if no report is stored, the next run reads back everything
+    with suppress(TrilithError, OSError):  # if no damage report is stored, the next backup run reads back all files
         store_damage_report(destination)
     with suppress(TrilithError, OSError):
         if config is None and newest and newest[0].folder and owner_to_switch_to(Path(newest[0].folder)) is None:

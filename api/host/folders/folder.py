@@ -219,7 +219,7 @@ class HostFolder:
             self.known_files = self.writing.error = None
             self.rotates = is_on_spinning_drive(self.path)
         if (scan.files.keys(), scan.nodes) != (self._scan.files.keys(), self._scan.nodes):
-            self._watched.close()  # the next scan starts watching the new set of files
+            self._watched.close()  # the next scan of the folder starts watching the new set of files
         self._scan = scan
 
     def check_for_changes(self) -> None:

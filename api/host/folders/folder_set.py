@@ -592,7 +592,7 @@ class FolderSet(ExitStack):
             section["directory"] = self._placement.directories.get(section["name"], section["directory"])
             section["listen"] = _SHARED_SOCKETS.sub(
                 f"unix:{RUN_NAME}/", section["listen"]
-            )  # otherwise a copy of the folder would use the same sockets
+            )  # without new socket paths, a copy of the folder would use the same sockets as the original
 
     def _config_with_updated_paths(self) -> Config:
         self._update_node_paths(document := msgspec.to_builtins(self.config))

@@ -63,7 +63,7 @@ def choose_majority_copy(scans: Sequence[FolderScan]) -> HostFilesCopy | None:
         agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
         if forks and agreeing == forks + denying:
             return None
-        if agreeing >= forks + denying:  # a tie is fine: one of two folders may just have been rolled back
+        if agreeing >= forks + denying:  # a tied vote is fine: one of two folders may just have been rolled back
             return own
     return None
 

@@ -79,7 +79,8 @@ class FolderMonitor:
         self._replaced_at: dict[str, float] = {}
         self._is_busy = False
         self._reshape_error = ""
-        self._added_folders: list[HostFolder] = []  # the folders that the expansion in progress has added
+        # The folders added so far while the server is growing to more drives.
+        self._added_folders: list[HostFolder] = []
         self._is_handling_failed_drives = False
         self._to_close: list[HostFolder] = []  # the failed folders whose nodes have stopped
         # The failed folders that are still needed to read some chunks.
@@ -349,7 +350,7 @@ class FolderMonitor:
             self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after(
                 self._failures[_RESHAPE_KEY]
             )
-            # Do not report the first failure, which an election may cause.
+            # Do not report the first failure of the layout change, which a leader election may cause.
             self._reshape_error = str(error) if self._failures[_RESHAPE_KEY] > 1 else ""
         else:
             self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
@@ -382,7 +383,7 @@ class FolderMonitor:
                 self._next_attempt_at[child.name] = trio.current_time() + REPLACEMENT_PERIOD_S
             elif _has_failed_permanently(child) or self._has_unfinished_replacement(child, node):
                 await self._replace_node(child)
-                return True  # stop here, because the replacement has made the status stale
+                return True  # check no more nodes, because the node replacement has made the cluster status stale
             elif node["up"]:
                 self._healthy_processes[child.name] = child.process
                 if self._failed_replacements.pop(child.name, None):

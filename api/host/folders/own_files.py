@@ -148,7 +148,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
         return is_flipped or is_cut or has_zeros
     old, new = _parse_config(before), _parse_config(found)
     if old is None or new is None:
-        # Any other invalid content is an editing mistake.
+        # Any other invalid file content is an editing mistake, not damage.
         return len(flips) == 1 or is_cut or has_zeros or not was_written
     if is_cut:
         return not (was_written and found.endswith(b"\n") and new.api and new.steward == old.steward)

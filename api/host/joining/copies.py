@@ -45,7 +45,8 @@ def raise_to_three_copies(config: Config) -> None:
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
         sharing.publish({f"{SETTING_PREFIX}copies": str(COPIES).encode()})
         try:
-            sharing.finish(restarts)  # until this returns, a new bucket may get the previous default
+            # Until the API processes have restarted, a new bucket may get the previous default number of copies.
+            sharing.finish(restarts)
         finally:
             run_with_admin(config, change_buckets, quiet=True)
     except TrilithError:

@@ -254,8 +254,8 @@ class Invitation:
             return assignment(self.lost.members)
         reserved = {name: host for host, assignment in self._assignments.items() for name in assignment.members}
         earlier = invited_members(own_peer_check(self._config).current_registry(), members, join.address)
-        # First respect the member moves that earlier invitations have planned. If no member is left, ignore them,
-        # because their hosts may never finish joining.
+        # First choose among the members that no earlier invitation has planned to move. If none is left, ignore those
+        # plans, because their hosts may never finish joining.
         for moving in (earlier | reserved, reserved):
             if found := member_to_move(members, moving, f"meta-{number}"):
                 return assignment((found,))

@@ -243,7 +243,8 @@ async def remove_moved_members(config: Config, members: Iterable[MemberLocation]
     removed = []
     for name, folder in _find_moved_members(config, members):
         request_removal(Path(config.base, RUN_NAME), name)
-        with trio.move_on_after(MEMBER_EXIT_TIMEOUT_S):  # on a timeout, the next invitation tries again
+        # On a timeout, the next invitation tries again to remove the member.
+        with trio.move_on_after(MEMBER_EXIT_TIMEOUT_S):
             while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock
                 await trio.sleep(_POLL_S)
             with lock:

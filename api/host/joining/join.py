@@ -96,7 +96,8 @@ RETRY_TIMEOUT_S = 600.0
 _FILES_WRITTEN_BY_JOIN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
 _TRANSIENT_CODES = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
-"""The refusal codes that are worth a retry: another member is catching up, or another command has not finished yet."""
+"""The refusal codes after which a step of a join is retried: another member is catching up, or another command has not
+finished yet."""
 
 _ERROR_LINE = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
@@ -336,7 +337,7 @@ def _write_files(folder: Path, state: JoinState, grant: JoinGrant) -> None:
     files += [
         (folder / "credentials.json", grant.credentials, 0o600),
         (folder / "cluster.key", grant.cluster_key, 0o600),
-        (folder / FILE_NAME, grant.config, 0o600),  # settings may have secrets
+        (folder / FILE_NAME, grant.config, 0o600),  # cluster.toml is private, because settings may contain secrets
     ]
     if grant.restored is not None:
         write_restore_record(folder, grant.restored)

@@ -110,7 +110,7 @@ class JoiningHost:
                         return []
                     self._report(reason)
                 elif joining:
-                    # If two hosts try to join, the lower name goes first.
+                    # If two hosts try to join at the same time, the host whose name sorts first goes first.
                     self._is_joining &= self._peers.own < joining[0]
                     self._report(f"waiting until {joining[0]} has joined")
                 elif self._is_joining:

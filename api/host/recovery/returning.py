@@ -57,6 +57,6 @@ def _describe_changes(sources: Sequence[MetadataSource], after: LogPosition, rev
     counted = [(one.changes_after(after), one.end) for one in sources if one.end > after]
     known = max((end for changes, end in counted if changes.is_complete), default=after)
     if any(one.start and one.start > known and one.revision > revision for one in sources):
-        return "changes"  # they cannot be counted, because they are in a database but in no log
+        return "changes"  # the changes cannot be counted, because they are in a database but in no log
     number, names, _ = max((changes for changes, _ in counted), default=ChangeSummary(0, [], is_complete=True))
     return f"{plural(number, 'change')} ({', '.join(names)}{', ...' * (number > len(names))})" if number else ""

@@ -102,7 +102,7 @@ def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
         _write_plan(folder, replace(plan, is_set_aside=True))
     setup = decode_host_config_backup(read_setup(work / METADATA_FILE))
     if not (folder / FILE_NAME).exists():
-        # The CA of an interrupted attempt is for another cluster id.
+        # The CA of an interrupted recovery attempt was created for another cluster id.
         shutil.rmtree(folder / _DEFAULT_IDENTITY.tls, ignore_errors=True)
         key, root = (
             work / name if (work / name).exists() else None

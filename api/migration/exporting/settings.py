@@ -66,7 +66,7 @@ class BucketSettingsExporter(SettingsCopier):
         self.has_lock = LOCK in self._wanted.documents
         """Whether the bucket has object lock in this cluster."""
         if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (PUBLIC_ACCESS_BLOCK, "requestPayment")}:
-            # A setting that could not be read may be what blocks public access.
+            # Skip the bucket policy, because a setting that could not be read may be what blocks public access.
             self._wanted.documents.pop("policy", None)
         policy = self._wanted.documents.get("policy", b"").decode()
         self.denies_users = bool(policy) and denies_users(policy, bucket)

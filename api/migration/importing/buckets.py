@@ -67,8 +67,8 @@ class SourceRemover(ABC):
 
     @abstractmethod
     def batch_fits(self, versions: int, size: int) -> bool:
-        """Return whether the target has enough free space for a batch of `versions` versions with a total of `size`
-        bytes. The import calls `remove_copied_keys` before it starts the next batch."""
+        """Return whether the target has enough free space for a batch of `versions` object versions with a total of
+        `size` bytes. The import calls `remove_copied_keys` before it starts the next batch."""
 
     @abstractmethod
     def remove_copied_keys(self, bucket: str, keys: Sequence[KeyComparison]) -> None:
@@ -181,7 +181,7 @@ class Import:
                             inventory, _BucketResults(ObjectCounts(), []) if only is None else known[name]
                         )
                     except TrilithError:
-                        self.workers.reset()  # wait for running jobs, which still use the inventory
+                        self.workers.reset()  # wait for the running copy jobs, which still use the bucket's listing
                         raise
             except TrilithError as error:
                 if is_fatal_for_import(error):

@@ -155,7 +155,8 @@ class MinioChangeTracker:
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
         if time.time() - complete_s > _SILENCE_TIMEOUT_S:
             self._record_possible_event_loss("MinIO's event stream is silent or delayed")
-        # A single server's restart closes the streams anyway.
+        # Check for restarts only if MinIO has several servers, because a single server's restart closes the event
+        # streams anyway.
         if len(self._started) > 1 and not self._are_servers_up_without_restart():
             self._record_possible_event_loss("one of MinIO's servers is offline or has restarted")
         with self._lock:

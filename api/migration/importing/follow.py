@@ -38,7 +38,8 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
                     names = buckets or tuple(list_buckets(passes.source))
                     passes.run(names, changed)
             except Unavailable as error:
-                listener.close()  # the failed pass has consumed its events, so the next pass must list everything
+                # The failed import pass has consumed its change events, so the next pass must list all keys.
+                listener.close()
                 say(f"retrying in {_UNAVAILABLE_PAUSE_S:.0f} s: {escape_for_terminal(error.message)}")
                 time.sleep(_UNAVAILABLE_PAUSE_S)
                 continue

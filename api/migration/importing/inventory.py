@@ -241,7 +241,8 @@ class Inventory(TemporaryDatabase):
         except TrilithError as error:
             if not _is_error_response(error):
                 raise
-            if http_status_of(error) != "501":  # MinIO's `fs` layout has neither this call nor hidden keys
+            # MinIO's `fs` layout has neither the `inspect-data` call nor hidden keys.
+            if http_status_of(error) != "501":
                 self.hides_versions = self.is_partial = True
                 self.notes.append(
                     f"{self.bucket}: if an object `a` exists, keys such as `a/b` may be missing, because MinIO does "

@@ -213,7 +213,7 @@ class KeyCopier:
             before = misplaced.get(version.version_id)
             # Delete a misplaced copy before writing it again, unless it is a null version that the write overwrites.
             if before and (before.version_id != NULL or has_original_id_and_date(version, before)):
-                # Test that the source still serves it before deleting the copy.
+                # Test that the source still serves the version before deleting its copy.
                 with suppress_refused("VersionIdTaken"):
                     self._transfer(version, original, condition, stores)
                 self._delete(replace(before, etag=""), stores)
@@ -312,7 +312,7 @@ class KeyCopier:
                 raise Corrupt("BadListing", f"the source has version {original}, but omits it from its listing")
             is_replaced = bool(difference.missing) and not self.inventory.versioned
             if is_replaced and version.unreadable:
-                continue  # keep the entry in the import record; the new copy may share it
+                continue  # keep the entry in the import record; the new copy may have the same entry
             if not self.deletes:
                 if not is_replaced:
                     self.report.count_kept_copy_of_deleted_object()

@@ -322,8 +322,8 @@ def _fetch_and_parse_page(
     except Corrupt:
         if "metadata" not in query:
             raise
-    # Retry without metadata. MinIO turns each user metadata name into an XML element, even if that produces invalid
-    # XML.
+    # Retry the listing without user metadata. MinIO turns each user metadata name into an XML element, even if that
+    # produces invalid XML.
     return _fetch_and_parse_page(
         client, bucket, {name: value for name, value in query.items() if name != "metadata"}, headers
     )

@@ -101,7 +101,7 @@ class ImportRecord(LockedDatabase):
                 query = "SELECT key, copy, source FROM copied WHERE bucket = ? AND key >= ? ORDER BY key LIMIT ?"
                 found = self.execute(query, bucket, key, SCAN_ROWS)
                 rows, last = {}, None
-                if len(found) == SCAN_ROWS:  # the row limit may have cut off rows of the last key
+                if len(found) == SCAN_ROWS:  # the query's row limit may have cut off some rows of the last object key
                     last = max((each[0] for each in found if each[0] != found[-1][0]), default="")
                 for each, copy, source in found:
                     rows.setdefault(each, {})[copy] = source

@@ -283,7 +283,8 @@ class SettingsCopier:
                 failed or f"their transitions were left out: {server_reason_of(error)}",
             )
             return self._refused[bucket, name][1]
-        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may deny reading it back
+        # Record the wanted value first, because a policy may deny reading the setting back.
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_value(bucket, name)))
         return ""
 

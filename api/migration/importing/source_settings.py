@@ -145,7 +145,7 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     if "cors" not in found.documents:
         with _record_if_unreadable(SETTINGS["cors"].title, found.unreadable):
             found.is_open = allows_every_origin(client, bucket)
-    with contextlib.suppress(TrilithError):  # the inventory reports an unreadable versioning state
+    with contextlib.suppress(TrilithError):  # the bucket's listing step reports an unreadable versioning state
         found.left_out += _describe_versioning_exclusions(client.get_xml(s3_path(bucket), {"versioning": ""}))
     with _record_if_unreadable("its access control list", found.unreadable):
         found.acl = read_acl(client, s3_path(bucket), {})

@@ -356,7 +356,8 @@ class Transfer:
             for earlier in (source, f"{source} in ranges"):
                 self._abort_upload(earlier)
             source += f" {suffix}"
-        in_ranges = source + " in ranges"  # so that a later run never resumes this upload with the source's parts
+        # A separate record id, so that a later run never resumes this upload with the source's part boundaries.
+        in_ranges = source + " in ranges"
         ranges = self._split_into_ranges()
         # A single-part object that is too large for one PUT to this cluster.
         if not _MULTIPART_ETAG.fullmatch(self.version.etag):
@@ -429,7 +430,8 @@ class Transfer:
         lost += describe_copy_differences(self.version, headers, response.headers, etag)
         self.record.set_upload_id(self.bucket, self.version.key, source, None)
         record_id = _record_id_from_response(response, etag)
-        if "x-amz-version-id" not in response.headers:  # a slow completion responds without this header
+        # A slow CompleteMultipartUpload responds without the version id header.
+        if "x-amz-version-id" not in response.headers:
             copy = head_version(self.stores.target, self.bucket, self.version.key)
             record_id = record_id if copy is None or copy.etag != etag else copy_record_id(copy.version_id, etag)
         return CopyResult(record_id, lost, read_twice=not is_verified and self._checksum is None)

@@ -77,7 +77,7 @@ class HostSync:
         self._registered: object = None
         self._reported: HostState | None = None
         self._synced: SyncState | None = None
-        # The inputs and the time of the last synchronization that found nothing to do.
+        # The inputs and the time of the last host synchronization that found nothing to do.
         self._settled: tuple[object, float] = (None, 0.0)
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -204,7 +204,8 @@ class HostSync:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_outdated_keys, config):
             await MetaCalls(meta, config.timings).commit(SetHostState(state))
-            self._reported = state  # report it only once, in case another process on this host computes another state
+            # Report the state only once, in case another process on this host computes a different state.
+            self._reported = state
         return state
 
 

@@ -80,7 +80,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     }
     if values:
         mark_processes_outdated(config, change_settings(config, values, write=True))
-    if CERTIFICATE in items:  # renew it if due: it may have been shared long ago, or by an earlier release
+    if CERTIFICATE in items:  # renew the certificate if due: it may have been shared long ago, or by an earlier release
         renew_certificate_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
         item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
@@ -88,7 +88,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
 
 
 def _apply_address_change(config: Config, change: AddressChange) -> None:
-    # Ignore this host's own change, because it may have moved again since.
+    # Ignore this host's own address change, because the host may have moved again since it shared that change.
     is_own = any(node.name in change.nodes for node in find_local_address_and_nodes(config)[1])
     if change.cluster_id == config.cluster_id and not is_own:
         after = apply_address_change(config, change)

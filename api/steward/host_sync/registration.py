@@ -26,7 +26,8 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys
 
 COMMIT_ATTEMPTS = 20
-"""How many times a change is attempted if other hosts keep committing their changes first."""
+"""How many times a change to the key registry or the shared files is attempted if other hosts keep committing their
+changes first."""
 
 _CA_KEY_WAIT_S = 10.0
 """How long a command waits for the CA's key, on a host that has just joined."""

@@ -34,7 +34,7 @@ ROUND_S = 0.5
 
 async def wait_for_restart_turn(config: Config, nodes: Nodes) -> None:
     """Wait until this API process may restart in the rolling restart of all API processes. A process that is not
-    healthy itself does not wait for the others."""
+    healthy itself does not wait for the other processes."""
     own, me = nodes.workers, nodes.me.name
     names = {entry.key.name for entry in own_peer_check(config).current_registry().active if entry.key.role == "api"}
     names = (names | {api.name for api in config.api}) - {me}

@@ -199,7 +199,7 @@ def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient)
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
         if CA_KEY in items and CA_KEY not in new and not item_files(config, CA_KEY)[0].exists():
             new.append(CA_KEY)
-        # Apply all settings in one step, since they may only be valid together.
+        # Apply all new settings in one step, since they may only be valid together.
         settings = [name for name in new if name.startswith(SETTING_PREFIX)]
         for names in filter(None, [*([name] for name in new if name not in settings), settings]):
             try:

@@ -128,7 +128,8 @@ class LostObjectSearch:
         """Find the objects that reference these chunks, or any lost chunk if `chunks` is None, and publish them for the
         status. Return the number of such references."""
         found, references, last = LostObjects(), 0, None
-        if self._nodes.workers.lost is None:  # publish early, so that the first names appear while the search runs
+        # Publish the list of lost objects early, so that the first names appear in the status while the search runs.
+        if self._nodes.workers.lost is None:
             self._nodes.workers.lost = found
         async for page in self._meta.pages(ListReferences(), throttled):
             row_keys = [{(one.scheme, chunk_id) for chunk_id in one.chunk_ids} for one in page.references]

@@ -79,7 +79,7 @@ async def read_chunk(
             try:
                 await _append_valid_blocks(data, chunk, disk, timings)
             except Corrupt:
-                pass  # the disk may still have a valid later block
+                pass  # the disk may still have a valid copy of a later block of the chunk
             except TrilithError as error:
                 sources.remove(disk)
                 if error.code != "NoSuchChunk":

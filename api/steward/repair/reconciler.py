@@ -226,7 +226,7 @@ class Reconciler:
         )
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_under_replicated=not is_done)
-        # The metadata has stopped recording under-replicated chunks, because `trilith check` has found them repaired.
+        # The metadata does not record under-replicated chunks any more if `trilith check` has found them repaired.
         is_repaired = tried.was_under_replicated and space.under_replicated is None
         tried.was_under_replicated = space.under_replicated is not None
         if is_done:
@@ -368,7 +368,8 @@ class Reconciler:
             await self._restore_chunks_found_by_scan(found, disks)
             if await self._maybe_finish_early(found, disks):
                 return True
-            if progress.is_stored:  # skip moves at level 1, where the metadata cannot drop surplus replicas
+            # Skip moving replicas at feature level 1, where the metadata cannot drop surplus replicas.
+            if progress.is_stored:
                 await progress.scan(RepairScan("moving", places_all=places_all), disks)
             found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
         return has_helped or found.remaining_work < first
@@ -397,8 +398,8 @@ class Reconciler:
         # are late.
         ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_IDS_MAX
         search, made_max = RepairScan("restoring", "short", failures=disks.failed_disk_count), math.inf
-        # A search that is not shared starts over after a second disk failure, and its sample then shows only the second
-        # disk.
+        # A search for chunks to repair that this steward runs alone starts over after a second disk failure, and its
+        # sample then shows only the second disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
         while sample := await self._sample_chunks_needing_work(search, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
@@ -410,10 +411,11 @@ class Reconciler:
             await self._run_search(RepairScan("moving", "draining"), disks)
 
     async def _sample_chunks_needing_work(self, scan: RepairScan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
-        """Return a sample of the chunks that a search would work on, or an empty list if the search would create at
-        most `ignored` files.
+        """Return a sample of the chunks that a repair scan would work on, or an empty list if that scan would create at
+        most `ignored` replicas or fragments.
 
-        The estimated backlog is stored in the progress. After a disk loss, the first page is a sufficient sample.
+        The estimated backlog is stored in the repair progress. After a disk loss, the first page is a sufficient
+        sample.
         """
         query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
         page = await self._meta.read(query)
@@ -428,7 +430,7 @@ class Reconciler:
         return [chunk for chunk, _ in sample]
 
     async def _run_search(self, scan: RepairScan, disks: DiskSet) -> None:
-        """Run a search for chunks that need work, and concurrently estimate its backlog from a sample."""
+        """Run a scan for chunks that need repair, and concurrently estimate the repair backlog from a sample."""
         query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
 
         async def estimate() -> None:
@@ -512,7 +514,7 @@ class Reconciler:
         space, began, running = await self._read_space(), trio.current_time(), self._running_daemons()
         self._scan_start_revision = scan.number or space.revision
         self._triggers.record_daemon_states(self._nodes.status())
-        if not scan.number:  # a resumed scan does not cover the events since it first started
+        if not scan.number:  # a resumed replica scan does not cover the disk events since it first started
             self._triggers.record_scan_started()
         try:
             found = await self._progress.scan(scan, disks)

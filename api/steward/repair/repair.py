@@ -347,7 +347,7 @@ class Repair:
         targets."""
         source, target = route
         async with self._writing[target], self._reading[source]:
-            # An earlier batch on this route may have failed during the wait.
+            # An earlier batch between the same source and target disks may have failed while this batch waited.
             if run.failures.next_source([source], target):
                 batch = await self._copy_batch(batch, run.disks[source], run.disks[target], run)
         self._start_copies(batch, run, nursery)

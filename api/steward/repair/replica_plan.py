@@ -131,11 +131,11 @@ class ChunkPlan:
         return bool(self.lacking or self.missing or self.surplus)
 
     def missing_bytes(self, chunk: ListedChunk) -> int:
-        """Return the total size of the files to create."""
+        """Return the total size of the replicas or fragments to create."""
         return sum(file.size * plan.missing for file, plan in zip(chunk.files, self.files, strict=True))
 
     def is_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
-        """Return whether each file is confirmed on all the disks that are to keep it."""
+        """Return whether each replica or fragment is confirmed on all the disks that are to keep it."""
         return all(disks >= {*plan.kept} for disks, plan in zip(confirmed, self.files, strict=True))
 
 

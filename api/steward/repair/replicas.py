@@ -210,7 +210,7 @@ class ReplicaManager:
         with the same bytes was just created, or passes verification.
         """
         made = {found.file.row_id: found.made for one in crowded for found in one.files}
-        # Locate again, because copying may have taken minutes.
+        # Locate the chunks' files again, because copying may have taken minutes.
         located = await self.locate([one.with_current_holders() for one in crowded])
         states = {state.disk_id: state.status for state in self._nodes.status()}
         working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}

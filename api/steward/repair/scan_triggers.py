@@ -83,7 +83,7 @@ class ReplicaScanTriggers:
         """
         self._has_unrepaired = True
         self._changed |= under_replicated > 0 and not known_under_replicated
-        # Use the maximum, not the sum, because a chunk may be reported twice.
+        # Use the maximum of the counts, not their sum, because a chunk may be reported twice.
         self.unrepaired_count = max(self.unrepaired_count, under_replicated)
 
     def record_scan_started(self) -> None:

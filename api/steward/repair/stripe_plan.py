@@ -46,7 +46,7 @@ def plan_stripe(
         return ChunkPlan(found.lacking, tuple(ReplicaPlan() for _ in counting))
     holding = set[bytes]().union(*counting)
     order = disks.placement_order(stripe, holding | able)
-    # Full disks first, since they can only keep the fragment that they have.
+    # Sort full disks first, since they can only keep the fragment that they already have.
     home = sorted(order[: scheme.disks], key=able.__contains__)
     layout = _assign_fragments_to_preferred_disks(stripe, counting, home, able)
     if not disks.zones.is_stored_durably(scheme, layout):

@@ -60,7 +60,7 @@ async def confirm_replica_scan(nodes: Nodes, timings: Timings, triggers: Replica
     Until then, the cluster's status is degraded."""
     for node in nodes.responding():
         if (status := nodes.last_status(node)) and status.awaits_count and triggers.is_covered_by_scan(status):
-            with suppress(TrilithError):  # the next call tries again
+            with suppress(TrilithError):  # the next confirmation of the replica scan tries again
                 await node.next_under_replicated(
                     dropped_before_scan=status.short_dropped, deadline=trio.current_time() + timings.connect_s
                 )

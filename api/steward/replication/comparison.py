@@ -76,7 +76,8 @@ async def _tags_match(
 ) -> bool:
     if not version.tags:
         return replica_headers.get(_TAG_COUNT, "0") == "0"
-    if (tags := await read_replica_tags(remote, key, version_id)) is None:  # in that case S3 also hides the tag count
+    # If reading the tags is denied, S3 also hides the tag count.
+    if (tags := await read_replica_tags(remote, key, version_id)) is None:
         return replica_headers.get(_TAG_COUNT) in (None, str(len(version.tags)))
     return tags == version.tags
 
@@ -88,7 +89,7 @@ def lock_satisfies(current: Lock, wanted: Lock) -> bool:
     there, here = current.retention, unexpired_lock(wanted, time.time() * 1000).retention
     if here is None or there is None:
         return here is None
-    # Compare in seconds, because some stores drop the milliseconds.
+    # Compare the retention dates in seconds, because some object stores drop the milliseconds.
     return there.mode in (here.mode, "COMPLIANCE") and there.until_ms // 1000 >= here.until_ms // 1000
 
 

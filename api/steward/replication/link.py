@@ -102,7 +102,8 @@ class LinkSender:
     async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
         """Replicate until cancelled. `next_poll` waits for the steward's next poll, and returns the updated link."""
         async with trio.open_nursery() as nursery:
-            with suppress(TrilithError):  # avoids waiting for the first poll; the loop retries and logs errors
+            # An early first attempt avoids waiting for the first poll; the main loop retries and logs errors.
+            with suppress(TrilithError):
                 await self._maybe_check_target(self._link)
             nursery.start_soon(self._repeat_after_each_poll, self._maybe_check_target, next_poll)
             nursery.start_soon(self._repeat_after_each_poll, self._maybe_run_verification, next_poll)
@@ -245,7 +246,7 @@ class LinkSender:
         if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
         self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
-        if turn >= self._checked_turn:  # another task may have loaded newer routes in the meantime
+        if turn >= self._checked_turn:  # another task may have loaded newer replication rules in the meantime
             routes = () if found.rules is None else found.rules.routes
             if routes != self._routes:
                 self._retries.clear()

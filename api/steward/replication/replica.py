@@ -63,7 +63,7 @@ class Replica:
         except Refused as error:
             if http_status_of(error) in ("404", "405") or (
                 http_status_of(error) == "400" and version_id not in ("", NULL_VERSION_ID)
-            ):  # the version id is from a different store
+            ):  # the version id is from a different object store
                 return None
             raise
 

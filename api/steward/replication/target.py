@@ -183,7 +183,8 @@ class RemoteTarget:
     async def probe(self) -> None:
         """Check that the target's bucket is reachable with the access key, and detect whether the target is a
         Trilith."""
-        if self._is_reached and trio.current_time() < self._resume_at:  # reachable, but asked for a pause
+        # The target is reachable, but has requested a pause.
+        if self._is_reached and trio.current_time() < self._resume_at:
             return
         self._is_reached = False
         try:
@@ -231,7 +232,7 @@ class RemoteTarget:
         options = {"query": query, "headers": headers, "size": size}
         if body is None:
             return await self.run(lambda client: client.call_for_headers(method, path, **options))
-        await self._wait_while_throttled()  # wait before the body is buffered in memory
+        await self._wait_while_throttled()  # wait out the target's throttling before the body is buffered in memory
         if size is not None and size <= _BUFFERED_BODY_BYTES_MAX and not self.target.bytes_per_s:
             async with body as pieces:
                 data = b"".join([bytes(piece) async for piece in pieces])
@@ -280,7 +281,7 @@ class RemoteTarget:
                 self._resume_at = max(self._resume_at, trio.current_time() + pause_s)
             client.abandoned.set()
             client.interrupt()
-            with suppress(Exception):  # the thread may be closing it too
+            with suppress(Exception):  # the request's thread may be closing the connection at the same time
                 client.close()
             raise
         finally:
@@ -301,7 +302,8 @@ class RemoteTarget:
             try:
                 async with body as pieces:
                     async for piece in pieces:
-                        data = bytes(piece)  # copy, because the reader reclaims a buffer that is held for long
+                        # Copy the data, because the object reader reclaims a buffer that is held for long.
+                        data = bytes(piece)
                         for start in range(0, len(data), step):
                             some = data[start : start + step]
                             if self.target.bytes_per_s:

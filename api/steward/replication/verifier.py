@@ -98,7 +98,7 @@ class Verifier:
             step = await (self._verify_source_page if job.position.side == "source" else self._verify_target_page)(
                 job, job.position
             )
-            # Rules out a missing bucket, which looks like missing keys.
+            # Probe the target to rule out a missing bucket, which looks like missing keys.
             if step.differences and not await self._probe():
                 return
             await self._cluster.meta.commit(step)

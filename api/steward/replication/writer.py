@@ -128,7 +128,8 @@ class ReplicaWriter:
         ):
             with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_STORAGE_CLASS_HEADER: own_class}, guard)
-            # Not remembered for a Trilith, which may get the class later and refuses before any data is sent.
+            # Do not remember the refused storage class for a Trilith target, which may get that class later and refuses
+            # before any data is sent.
             if not remote.is_trilith:
                 remote.unsupported_features.add((_STORAGE_CLASS_HEADER, own_class))
         return await send(pieces, headers, guard)

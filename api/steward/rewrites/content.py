@@ -88,7 +88,7 @@ class StoredContent:
         if choice is None:
             raise Refused("NotQueued", "encryption has been turned off for the bucket")
         if drafted is not None:
-            # The named key of the earlier attempt was rotated or removed in the meantime.
+            # The named encryption key that the earlier rewrite attempt used may have been rotated or removed since.
             with suppress(Refused, Corrupt):
                 kept = await self._keys.unwrap_pending_key(drafted, name, call)
         try:

@@ -99,7 +99,7 @@ class _RewriteAttempt:
                 await self._stage_part(number, part)
         if isinstance(version.body, AssembledBody):
             await self._for_each_part(version.body.upload_id, left, self._stage_part)
-        # Check again, because disks may have failed during the rewrite.
+        # Check the disks' capacity again, because disks may have failed during the rewrite.
         await self._rewriter.admission.check_capacity(self._goal.scheme_for_size(version.size), 0)
         await self._commit_rewritten_content(sizes, None)
 

@@ -140,7 +140,8 @@ class _RewriteWorker:
             queue_pass.with_failed, queue_pass.has_found = progress.failed > 0 and queue_pass.failed.is_due, False
             if progress.left == progress.failed and not queue_pass.with_failed:
                 return False
-        # Throttled so that all stewards together read as much as one would.
+        # Throttle the listing, so that all stewards together read the rewrite queue only as fast as a single steward
+        # would.
         async with throttled(SLEEP_PER_STEP / self._share.fraction):
             page = await self._meta.read(ListQueuedRewrites(bucket, queue_pass.cursor, epoch=self._share.epoch))
         queue_pass.has_found |= bool(page.versions)

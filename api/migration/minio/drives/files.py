@@ -128,7 +128,8 @@ def hash_file_metadata(folders: Iterable[Path]) -> int:
     """
     total = 0
     for top in folders:
-        of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"  # skipped: the takeover itself rewrites `format.json*`
+        # Not hashed, because the takeover itself rewrites `format.json*`.
+        of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"
         stack: list[Iterator[os.DirEntry[str]]] = [
             (one for one in _scan_directory(top) if one.name not in _IGNORED_TOP_FOLDERS)
         ]

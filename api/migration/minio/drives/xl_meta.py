@@ -53,8 +53,10 @@ class _ObjectRecord(_DeleteMarkerRecord, kw_only=True):
     stored_sizes: list[_Natural] = field(name="PartSizes")
     sizes: list[int] | None = field(name="PartASizes", default=None)
     stored_bytes: int = field(name="Size")
-    metadata: dict[str, Raw] | None = field(name="MetaUsr", default=None)  # raw: may not be UTF-8
-    shard: int = field(name="EcIndex", default=0)  # unreliable after an object is copied onto itself
+    # Left undecoded, because the metadata values may not be UTF-8.
+    metadata: dict[str, Raw] | None = field(name="MetaUsr", default=None)
+    # The shard number is unreliable after an object is copied onto itself.
+    shard: int = field(name="EcIndex", default=0)
     part_etags: Raw = field(name="PartETags", default=Raw())
     part_indexes: Raw = field(name="PartIdx", default=Raw())
 

@@ -54,7 +54,7 @@ def read_server_file(file: Path) -> ServerFile:
     import yaml  # type: ignore[import-untyped, unused-ignore] # imported late to save memory
 
     try:
-        # BaseLoader creates only strings.
+        # YAML's BaseLoader is safe, because it creates only strings.
         found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506
     except (yaml.YAMLError, RecursionError):
         raise Refused("BadConfig", f"{file} is not valid YAML") from None

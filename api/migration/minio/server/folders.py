@@ -134,7 +134,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
     def record_owner(folder: Path) -> None:
         folder = folder if os.path.exists(folder) else enclosing_minio_folder(folder)
         owner = owner_to_switch_to(folder)
-        # Skip an empty, world-writable volume.
+        # Ignore the owner of an empty, world-writable volume.
         if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):
             owners[folder] = owner.st_uid
 

@@ -154,7 +154,8 @@ class TakeoverPlan:
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
             for_small, for_large = share * small + len(group) * rows, share * large
-            if self.moves:  # small objects may need space before large objects free theirs, or vice versa
+            # During a move, small objects may need space before large objects free theirs, or vice versa.
+            if self.moves:
                 freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
                 for_small = max(0, for_small - freed_share * found.freed_small)
                 for_large = max(0, for_large - freed_share * found.freed_large)

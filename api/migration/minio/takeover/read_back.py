@@ -45,7 +45,8 @@ def verify_copies_are_redundant(config: Config, bucket: str, keys: Sequence[str]
                 admin = Admin(config, meta, nodes)
                 await _restore_full_redundancy(admin, await _list_chunks_of_keys(admin, bucket, keys), sum(drives))
                 await _wait_for_metadata(meta, drives)
-            except TrilithError as error:  # returned, because the nursery would wrap it in an exception group
+            # The error is returned instead of raised, because the nursery would wrap it in an exception group.
+            except TrilithError as error:
                 return error
         return None
 

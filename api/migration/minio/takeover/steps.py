@@ -102,7 +102,7 @@ from cluster.text import human_bytes, plural, plural_with_commas
 
 _NAMES_MAX = 5  # how many non-imported items are stored for `trilith status`
 _PROGRESS_INTERVAL_S = 10.0
-_RETRIES, _RETRY_S = 5, 10.0  # the pause is longer than a leader election
+_RETRIES, _RETRY_S = 5, 10.0  # the pause between retries is longer than a leader election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _RETRY_AFTER_S = 5
@@ -209,7 +209,8 @@ class Takeover:
             )
         planned = TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=True)
         moves = earlier is not None or (state.moves if asks_move is None else asks_move)
-        if moves != state.moves:  # the user may switch between copy and move until the first removal
+        # The user may switch between copying and moving until the first of MinIO's files is removed.
+        if moves != state.moves:
             if moves and earlier is None:
                 self._print_and_check_plan(dataclasses.replace(planned, has_copies=True))
             _save_takeover_state(folders, state := replace(state, moves=moves))
@@ -304,7 +305,8 @@ class Takeover:
             )
         with S3Client(access) as client:
             for bucket in found.buckets:
-                with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # such a bucket is already reported as lost
+                # A bucket that is missing or has an invalid name is already reported as lost.
+                with suppress_refused("NoSuchBucket", "InvalidBucketName"):
                     _abort_uploads(client, bucket.name)
         return outcome
 

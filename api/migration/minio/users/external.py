@@ -35,7 +35,7 @@ def plan_ldap_identities(export: IamExport) -> dict[str, ExternalIdentityPlaceho
         for dn, policies in {**mapping, **unreadable}.items():
             if "=" in dn and policies != () and dn not in export.users and dn not in export.groups:
                 new = ExternalIdentityPlaceholder("Group" if title == "group" else "User", iam_path_for_external(dn))
-                # Merge with other spellings of the DN.
+                # Merge the policies with those of other spellings of the same LDAP DN.
                 before = found.get(name := iam_name_for_external(dn), new).policies
                 found[name] = new._replace(policies=None if before is None or policies is None else before + policies)
     return found
