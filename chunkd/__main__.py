@@ -157,7 +157,7 @@ def _log_fatal_error(error: Exception) -> int:
     for kind, event, code in (
         (Refused, "refused", RoleExit.CONFIG),
         (DiskGone, "disk_gone", RoleExit.AGAIN),
-        (Unavailable, "not_started", RoleExit.INTERNAL),  # the host may not have the listen address yet
+        (Unavailable, "not_started", RoleExit.INTERNAL),  # the listen address may not be assigned to this host yet
         (OSError, "disk_unreadable", RoleExit.DISK),
     ):
         if all(isinstance(one, kind) for one in errors):

@@ -60,7 +60,7 @@ def adopt(directory: Path, cluster_id: str, disk: Disk | None = None) -> Adopted
         ),
     )
     try:
-        found = folder.read_format(directory)  # read again under the lock, in case the format changed
+        found = folder.read_format(directory)  # read again under the lock, in case the disk's format file has changed
         taken_back = 0
         if found.cluster_id != cluster_id:
             folder.repair_layout(disk, layout)

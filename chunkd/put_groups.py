@@ -49,7 +49,7 @@ class _Group:
         # Highest metadata revision that the puts carry; using it for all chunks only delays their deletion.
         self.seen = 0
         self.is_filled = False
-        self.filling = threading.Lock()  # held until the group is full; cheaper than a `threading.Event`
+        self.filling = threading.Lock()  # held until the group of puts is full; cheaper than a `threading.Event`
         self.filling.acquire()
 
 

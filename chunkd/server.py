@@ -296,7 +296,7 @@ class ChunkServer:
                 "read_only",
                 f"its drive is frozen or hangs: an I/O operation has been waiting for {waited_s:.0f} s",
             )
-        loading = self._store.is_loading  # read first: the counts below are complete only once loading has ended
+        loading = self._store.is_loading  # read before the chunk counts, which are complete only once loading has ended
         bad, capacity, scrub = self._store.quarantined_chunks(), self._store.capacity, self._verifier.scrub
         return _encode(
             messages.NodeStatus(

@@ -58,7 +58,8 @@ class Transfers:
         self._threads = ClientThreads(threads)
         self._all_threads = threads
         self._small = PutGroups(store, threads)
-        self._large = PutGroups(store, threads)  # separate groups, so that a small put never waits for a large put
+        # Large puts have their own groups, so that a small put never waits for a large put.
+        self._large = PutGroups(store, threads)
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False

@@ -109,7 +109,8 @@ class Verifier:
         wait_s = min(STEP_WAIT_S_MAX, self._scrub_s / 4)
         while True:
             await trio.sleep(wait_s)
-            # `wait_s` is 0 while the scrub catches up; it is then not postponed.
+            # `wait_s` is 0 while the scrub is catching up with its schedule, and the scrub is not postponed during that
+            # time.
             if wait_s and self._threads.budget.is_asleep and scrub.postpone():
                 wait_s = min(STEP_WAIT_S_MAX, self._scrub_s / 100)
                 continue

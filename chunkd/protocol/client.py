@@ -103,8 +103,8 @@ class ChunkClient:
     """
 
     cached_files: CachedFiles | None = None
-    """Reads the daemon's files directly from the page cache. Set only if the daemon is on this host, and has offered
-    its folder in the last `status` response on the current connection."""
+    """A reader that takes the daemon's files directly from the page cache. Set only if the daemon is on this host, and
+    has offered its folder in the last `status` response on the current connection."""
 
     def __init__(
         self, node: ChunkdConfig, config: Config, me: NodeIdentity, hash_lists: HashListCache | None = None
@@ -764,7 +764,7 @@ class ChunkClient:
     async def relay(self, request: messages.RelayRequest, *, deadline: float) -> messages.RelayPage:
         """Exchange messages with other processes through the daemon's relay.
 
-        A daemon of an earlier release refuses the call (NoSuchMethod).
+        A daemon of an earlier release refuses the RELAY request (NoSuchMethod).
         """
         return await self._call(Method.RELAY, request, messages.RelayPage, deadline)
 

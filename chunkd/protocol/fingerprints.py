@@ -23,7 +23,7 @@ FINGERPRINT_BYTES = 16
 
 _UNKNOWN = bytes(FINGERPRINT_BYTES)
 _ENTRY_BYTES = 280
-"""Estimated memory overhead of one chunk's entry, excluding its fingerprints."""
+"""Estimated memory overhead of one chunk's entry in the fingerprint cache, excluding the fingerprints themselves."""
 
 _SEED = secrets.randbits(64)
 

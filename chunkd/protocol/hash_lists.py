@@ -29,7 +29,8 @@ class HashListCache:
         self.fingerprints = Fingerprints(self._bytes_max // 2)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
-        self._locations: dict[bytes, PackedChunkLocation] = {}  # only for chunks whose hash lists are cached
+        # Locations of packed chunks, kept only for chunks whose hash lists are cached.
+        self._locations: dict[bytes, PackedChunkLocation] = {}
 
     def get(self, chunk_id: bytes) -> tuple[int, bytes] | None:
         """Return the cached (length, hash list) of a chunk, or None."""

@@ -44,7 +44,7 @@ class StreamSource:
     def release(self, unread: int) -> None:
         """Close the stream if many bytes remain unread."""
         if unread > PIECE_BYTES:
-            self._stream.close()  # a new connection is cheaper than reading the rest
+            self._stream.close()  # opening a new connection is cheaper than reading the rest of the range
 
 
 class ResponseSource:
@@ -76,7 +76,8 @@ class PassedFileSource:
     async def read_into(self, view: memoryview, offset: int) -> None:
         """Fill `view` from the page cache, or from the daemon after the first cache miss."""
         if self._rest is None:
-            await trio.lowlevel.checkpoint_if_cancelled()  # no need to yield: the consumer awaits between pieces
+            # No need to yield to the event loop: the consumer awaits between pieces.
+            await trio.lowlevel.checkpoint_if_cancelled()
             if self._copy_cached(view, offset):
                 return
             self._rest = await self._request_rest(offset)

@@ -35,7 +35,8 @@ class PollSchedule[N]:
         self.idle_ticks = 1
         self._interval_s = interval_s
         self._skip = skip
-        self._waiting: dict[N, tuple[trio.Event, float]] = {}  # values include the last poll time; oldest first
+        # Each value includes the daemon's last poll time; ordered oldest first.
+        self._waiting: dict[N, tuple[trio.Event, float]] = {}
         self._awaited: dict[N, trio.Event] = {}
 
     async def run(self) -> None:

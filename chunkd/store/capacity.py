@@ -153,7 +153,7 @@ class Capacity:
 
     def _mirror_bytes(self) -> int:
         second, free = int(time.monotonic()), self.volume_space[1]
-        # Skip if nothing changed, so as not to wake a sleeping drive.
+        # Skip measuring the mirrors if the free space has not changed, so as not to wake a sleeping drive.
         if second != self._mirrors[0] and free != self._mirrors[1]:
             self._mirrors = second, free, sum(map(file_size, self._layout.root.glob(f"{MIRRORS}/*/*")))
         return self._mirrors[2]

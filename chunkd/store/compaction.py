@@ -175,7 +175,9 @@ class Compaction:
             ]:
                 return max(due, key=lambda pack: (not is_nearly_full and is_overdue(pack), reclaimable_bytes(pack)))
             if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:
-                return failed[0]  # retry even if it is not due, because only a new attempt clears the error
+                # Retry the failed pack even if it is not due for compaction, because only a new attempt clears the
+                # error.
+                return failed[0]
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
             return (
                 min(small, key=lambda pack: pack.size) if len(small) > SMALL_PACKS_MAX and not is_nearly_full else None
@@ -223,7 +225,7 @@ class Compaction:
                 self._retries.pop(number, None)
         elif job.must_stay:
             self._punch_holes_for_deleted_records(job)
-            # On a retry, repair has already had time to replace the corrupt record.
+            # When the compaction of a pack is retried, repair has already had time to replace the corrupt record.
             is_repeated = number in self._retries
             self._schedule_retry(job.pack, f"pack {job.pack.id} has a damaged record" if is_repeated else "")
         else:

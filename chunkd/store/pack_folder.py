@@ -132,7 +132,8 @@ class PackFolder:
 
     def _remove_orphaned_indexes_and_logs(self) -> None:
         """Erase the indexes and logs of packs that have been deleted. Raises OSError."""
-        # Sync first: a pack that outlived its log would bring back deleted chunks.
+        # Sync the deletion of the packs before erasing their logs: a pack that outlived its deletion log would bring
+        # back deleted chunks.
         self.disk.sync_directory(self.layout.packs)
         known = {str(pack.id) for pack in self.table.packs.copy().values()}
         for text in self.disk.list_directory(self.layout.packs):

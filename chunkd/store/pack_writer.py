@@ -182,7 +182,8 @@ class PackWriter:
             elif self._fd >= 0:
                 self._folder.capacity.erase(path)
         except OSError as error:
-            # Otherwise a later put could rely on records that were never synced.
+            # If the failed write cannot be removed, the disk is marked as failed. Otherwise a later put could rely on
+            # records that were never synced.
             if self._folder.health.state != "failed":
                 self._folder.health.mark_failed(error, "removing a failed write from a pack file")
         self._close()

@@ -83,7 +83,7 @@ def _encode_table(table: PackTable) -> Iterator[bytes]:
         yield entries
     sizes, summary.packs = {pack.id: pack.size for pack in summary.packs}, _summarize(table).packs
     for pack in summary.packs:
-        # The parts of the table written first may lack puts made during the save.
+        # The parts of the pack table that were written first may lack puts made during the save.
         pack.is_unread |= pack.size != sizes.get(pack.id)
     data = msgspec.msgpack.encode(summary)
     yield data + _TRAILER.pack(len(data), crc32c(data))

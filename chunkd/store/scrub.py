@@ -95,7 +95,7 @@ class Scrub:
 
     @property
     def progress(self) -> float:
-        """The progress of the current scrub, from 0 to 1."""
+        """The progress of the current scrub of the disk's replicas, from 0 to 1."""
         packed = min(1.0, self._store.packs.table.count / max(1, self._store.count))
         return packed * self._pack_progress() + (1 - packed) * self._file_progress()
 

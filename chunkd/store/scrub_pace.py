@@ -14,7 +14,7 @@ class ScrubPace:
     def __init__(self, period_s: float, now: float) -> None:
         self._period_s = period_s
         self._wanted_per_s = 1 / period_s
-        self._due = 0.0  # number of replicas due; negative while the scrub is ahead of schedule
+        self._due = 0.0  # number of replicas due for verification; negative while the scrub is ahead of schedule
         self._now = self._on_time_at = now
         self._verified_since = 0
 

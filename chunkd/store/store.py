@@ -59,7 +59,8 @@ from cluster.volumes import is_on_spinning_drive
 from cluster.waits import SyncTimes, TimedDisk
 
 RECENTLY_OPENED_MAX = 4096
-"""Number of recently opened chunks that are remembered."""
+"""The number of recently opened chunks that are remembered, so that their files can be opened again without a
+thread."""
 
 MISSING_MAX = 1000
 MISSING_REPORTED_S = 3600.0

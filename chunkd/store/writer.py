@@ -103,7 +103,7 @@ class FileWriter:
     def write_entire_chunk(self, chunk: UnverifiedChunk) -> None:
         """Write the entire chunk, and start its writeback to the disk. Raises the same errors as `write`."""
         self.cached, data = chunk.cached, chunk.data
-        # Use one large direct write, since each one waits for the disk.
+        # Without the page cache, write the chunk in one large direct write, since each direct write waits for the disk.
         step = PIECE_BYTES if self.cached else len(data)
         for start in range(0, len(data), step):
             self.write(data[start : start + step])

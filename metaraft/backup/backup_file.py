@@ -218,7 +218,7 @@ def finalize_backup_file(
         target.seek(snapshot.size)
         target.write(encode_footer(manifest))
         sync_file(target)
-        # Drops the cache, so that the next verification reads the disk.
+        # Drops the file from the page cache, so that the next verification reads the disk.
         os.posix_fadvise(target.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
     return manifest
 

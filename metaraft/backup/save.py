@@ -52,7 +52,8 @@ PARTIAL_SUFFIX = ".partial"
 """The file name suffix of a backup that is not complete yet."""
 
 CATCH_UP_TIMEOUT_S = 10.0
-"""How long to wait for some member to apply the log up to the leader's index. They normally do within a second."""
+"""How long a backup waits for some member to apply the log up to the leader's index. Members normally do so within a
+second."""
 
 FOLLOWERS_ONLY_S = 2.0
 """How long a backup waits for a lagging follower to catch up before it also tries the leader."""
@@ -150,7 +151,8 @@ def _open_partial(partial: Path) -> Iterator[int]:
             if is_same_file(partial, descriptor):
                 partial.unlink()
     finally:
-        os.close(descriptor)  # after the unlink, because another process may reuse the name once the lock is released
+        # Closed after the unlink, because another process may reuse the file name once the lock is released.
+        os.close(descriptor)
 
 
 @dataclass

@@ -111,7 +111,7 @@ class NoticeEncoder:
         self._votes = False
         self._keys, self._lacking = 0, encode_key_bitmap(0)
         self._led_term = 0
-        self._inherited = 0  # commit index that covers all entries from terms before `_led_term`
+        self._inherited = 0  # commit index that covers all log entries from terms before `_led_term`
 
     def encode(
         self,

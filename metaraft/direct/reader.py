@@ -79,7 +79,7 @@ WAIT_S_MAX = 1.5
 time."""
 
 SLOW_PATH_BACKOFF_S = 2.0
-"""How long a direct read path is avoided after it has been too slow."""
+"""How long one way of serving direct reads is avoided after it has been too slow."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
@@ -104,7 +104,8 @@ class DirectReader:
         self._clock = clock
         self._age_s_max = NOTICE_AGE_HEARTBEATS_MAX * config.timings.heartbeat_s
         self._rows_max = max(1, config.limits.scan_rows_max)
-        # By member: the time until which it is skipped, or else the time it was last used.
+        # Keyed by member: the time until which the member is skipped for direct reads, or else the time it was last
+        # used.
         self._skipped_until: dict[str, float] = {}
         self._finds_from = self._threads_from = -inf
         self._members: list[LocalMember] = []

@@ -62,7 +62,8 @@ type Data = bytes
 """An alias of `bytes`, needed because the property `Journal.bytes` shadows the built-in type inside the class."""
 
 _LOCK_NAME = "lock"
-_ZERO_PADDING_BYTES = 256 * KIB  # zeros written ahead; this takes about as long as a few syncs of a small batch
+# Zeros written ahead of the records; writing them takes about as long as a few syncs of a small batch.
+_ZERO_PADDING_BYTES = 256 * KIB
 _PENDING_BYTES_MAX = 2 * GIB  # a record stores its distance from the start of its batch in 32 bits
 
 

@@ -21,7 +21,8 @@ from metaraft.raft.log import Entry
 
 _ENTRY_KINDS = (RecordKind.ENTRY, RecordKind.RESET)
 _READ_BYTES_MIN, _READ_BYTES_MAX = 4 * KIB, 256 * KIB
-# How many reads' file offsets are remembered: several for each follower, the apply loop and the mirror.
+# The number of recent reads whose file offsets are remembered: several for each follower, the apply loop and the
+# metadata mirror.
 _RECENT_READS = 32
 
 

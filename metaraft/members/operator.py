@@ -75,7 +75,7 @@ class MembershipClient:
             return None
 
     async def fetch_membership_views(self) -> dict[int, MembersResponse]:
-        """Request all members' views of the membership concurrently, and return the responses by slot."""
+        """Request all members' views of the membership concurrently, and return the responses keyed by slot."""
         found: dict[int, MembersResponse] = {}
 
         async def fetch_view(slot: int) -> None:

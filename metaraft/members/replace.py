@@ -144,7 +144,7 @@ class MemberReplacement:
         write_members(self._config.base, self._operator.config)
         if read_folder_incarnation(self._folder) != self._plan.successor:
             with await self._wait_for_old_process_exit():
-                # Checked again, because the wait for the lock may have been long.
+                # The folder is checked again, because the wait for its lock may have been long.
                 if read_folder_incarnation(self._folder) != self._plan.successor:
                     await trio.to_thread.run_sync(self._move_old_folder_aside)
                     await trio.to_thread.run_sync(self._create_successor_files, self._plan.address or assigned.address)
@@ -218,7 +218,7 @@ class MemberReplacement:
         while True:
             asked_at = trio.current_time()
             leader = await self._wait_for_leader_through_outage()
-            # Time spent waiting for a leader does not count against the successor.
+            # Time spent waiting for a leader does not count towards the replacement member's timeout.
             deadline += trio.current_time() - asked_at
             assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
             if assigned is None or assigned.incarnation != self._plan.successor:

@@ -64,7 +64,8 @@ from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.applier import translate_disk_errors
 
 INTERVAL_S = 1.0
-"""How often new entries are written to the mirror, and how often its placement is reconsidered."""
+"""How often new log entries are written to the metadata mirror, and how often the choice of its drive is
+reconsidered."""
 
 DRIVE_SCAN_INTERVAL_S = 10.0
 """How often each data drive's free space and mirror folders are read, unless this process is sleeping."""
@@ -156,7 +157,7 @@ class MirrorKeeper:
         self._setup = b""
         self._disk_states: dict[str, str] = {}
         self._is_paused = True
-        self._nodes: dict[str, bool] = {}  # by chunk daemon name: whether it has a disk in use
+        self._nodes: dict[str, bool] = {}  # whether each chunk daemon has a disk in use, keyed by the daemon's name
         self._drives: dict[Path, MirrorDrive] = {}
         self._configured: set[tuple[str, Path]] = set()
         self._unread: set[MirrorDrive] = set()
@@ -464,7 +465,7 @@ class MirrorKeeper:
             + CHUNK_BYTES
             + for_base * MIRROR_SPACE_FACTOR * self._store.used_bytes
         )
-        # The disk's reserved space is meant for the metadata, so a mirror here may use it.
+        # The disk's reserved space is meant for the metadata, so a mirror on the member's own drive may use it.
         if self._is_members_own_drive(drive):
             needed = for_base * (CHUNK_BYTES + self._store.tree_bytes)
         lacks_space = drive.last_scan.free_bytes + freed_bytes < needed
@@ -735,7 +736,8 @@ class MirrorKeeper:
         ]
         if last_data is None:
             return histories_conflict(own, [end])
-        # Compares the data too, because a fork may use the same index and term.
+        # Compares the entry's data as well as its index and term, because a forked cluster may use the same index and
+        # term.
         if self._journal.term_at(last_data.index) == last_data.term:
             # An applied entry may be damaged, or may be compacted at this moment.
             with translate_disk_errors(), suppress(Corrupt, IndexError):

@@ -53,8 +53,8 @@ def _unread_drive_names(records: dict[str, _DriveRecord]) -> set[str]:
 
 
 class NewerMirrorTracker:
-    """Tracks, by disk name, which data drives have not been checked for mirrors yet, and which have a mirror that is
-    newer than the member in `folder`."""
+    """Tracks which data drives have not been checked for metadata mirrors yet, and which have a mirror that is newer
+    than the member in `folder`. Drives are identified by disk name."""
 
     def __init__(self, folder: Path, index_at_start: int) -> None:
         """Load the saved state from the member's folder. Blocks."""
@@ -117,7 +117,8 @@ class NewerMirrorTracker:
             del self._records[disk]
 
     async def save(self) -> None:
-        """Save the state to its file if it has changed, or delete the file if there is nothing to record.
+        """Save the records of unchecked drives and newer mirrors to their file if they have changed, or delete the file
+        if there is nothing to record.
 
         If the attempt fails, the next call repeats it.
         """

@@ -40,6 +40,7 @@ def choose_mirror_disk(
         return min(suitable, key=lambda one: (load[one.device], one.name != current_disk, one.name))
 
     for other in set(local_slots) - {other for _, other in others}:
-        if other < slot and not current_disk:  # that member has no mirror yet either, and gets the first choice
+        # The other member has no mirror yet either, and its lower slot gives it the first choice of disk.
+        if other < slot and not current_disk:
             load[least_loaded_disk().device] += 1
     return least_loaded_disk().name

@@ -136,12 +136,13 @@ class MirrorWriter:
         self.current_at = trio.current_time()
         """The time up to which the mirror is known to have all committed changes."""
         self.is_sealed = False
-        self._erased_to = self.end.last_index  # no entry read after this index erases anything
+        # No log entry read after this index erases data, such as an encryption key.
+        self._erased_to = self.end.last_index
         self._journal = journal
         self._pending: list[Entry] = []
         self._pending_bytes = 0
-        # Strongest effect of the pending entries. CHANGES forces a first write, so the log stops ending with a clean
-        # stop.
+        # The strongest `EntryEffect` among the pending entries. Starting with CHANGES forces a first write, so that the
+        # mirror's log no longer ends with the record of a clean stop.
         self._effect = EntryEffect.CHANGES
         self._setup = b""
         self._writing = trio.Lock()
@@ -202,7 +203,7 @@ class MirrorWriter:
     async def publish(self) -> None:
         """Make the mirror visible to readers. Call this once its copy of the database has been verified."""
         async with self._writing:
-            # This also syncs the directory entries of the other files.
+            # Writing the mirror's state file also syncs the directory entries of its other files.
             await self._update_metadata_locked(verified_s=time.time())
             self.folder = await self.drive.run_in_thread(lambda: self.folder.rename(is_partial=False))
 

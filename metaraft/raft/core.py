@@ -344,7 +344,7 @@ class RaftCore:
             has_reads = self._reads.waiting is not None or self._reads.open is not None
             if keeps_term:
                 member.send_appends(for_reads=has_reads and self._advance_read_rounds(confirmed))
-            # Only a sole voter can win an election within one step; it starts replicating in the next step.
+            # Only a sole voter can win an election within one Raft step; it starts replicating in the next step.
             elif member.majority > 1:
                 raise BrokenInvariant(
                     f"the member in slot {member.slot} became leader of term {member.term} before that term was synced"

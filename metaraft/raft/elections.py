@@ -54,7 +54,8 @@ class Elector(syncobj.SyncObj):
         self.peers: dict[int, FollowerProgress] = {}
         self.history = MembershipHistory(membership, log, applied)
         self._incarnation = incarnation
-        self._connected: set[int] = set()  # may include slots that are not in the membership yet
+        # Slots of the connected peers; may include slots that are not in the membership yet.
+        self._connected: set[int] = set()
         self._random = random
         self._timings = timings
         self._limits = limits

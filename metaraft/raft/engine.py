@@ -55,7 +55,7 @@ class RaftEngine(Elector):
     heartbeat_due = False
     is_idle = False
     transfer: int | None = None
-    """The slot that leadership is being transferred to."""
+    """The slot of the member that leadership is being transferred to, or None if no transfer is in progress."""
     _transfer_until = 0.0
     _won_term: int | None = None
     _noop_index = 0
@@ -264,7 +264,8 @@ class RaftEngine(Elector):
         if message.term < self.term:
             return
         if self.state != LEADER:
-            if message.leader in (None, node.id):  # the sender is syncing a vote, or is the leader
+            # The sender is waiting for its vote to be synced to disk, or is the leader.
+            if message.leader in (None, node.id):
                 self._pre_votes = None
                 self._SyncObj__raftElectionDeadline = clock.now + self._SyncObj__generateRaftTimeout()
             if message.leader == self.leader == node.id:

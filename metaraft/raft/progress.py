@@ -52,7 +52,8 @@ class FollowerProgress:
         self.next = 0
         self.probing = True
         self.send_now = True
-        """Whether the follower must get an append in this step, even if it is only a heartbeat."""
+        """Whether the follower must get an AppendEntries message in the current Raft step, even if it is only a
+        heartbeat."""
         self.sent_commit = 0
         """The commit index in the last append that was sent to the follower."""
         self.confirmed = 0

@@ -17,7 +17,8 @@ from metaraft.rows.lmdb import iter_verified_rows, open_environment, translate_l
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.database import Store
 
-_ROWS_PER_TRANSACTION, _ENTRIES_PER_TRANSACTION = 20_000, 256  # per transaction; an entry has at most about 1 MiB
+# Limits for one database transaction; a log entry has at most about 1 MiB.
+_ROWS_PER_TRANSACTION, _ENTRIES_PER_TRANSACTION = 20_000, 256
 
 
 class ReplayableLogRange(NamedTuple):

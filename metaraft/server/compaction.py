@@ -113,7 +113,7 @@ class Compaction:
         else:
             _log.info("database_compacted", bytes_before=before, bytes=store.used_bytes)
             is_done = True
-        # Running scans, also in threads, may still read the old file.
+        # Running scans of the rows, including scans in threads, may still be reading the old database file.
         while is_done and store.has_open_readers:  # noqa: ASYNC110
             await trio.sleep(_SCANS_POLL_S)
         with translate_disk_errors():

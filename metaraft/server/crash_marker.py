@@ -53,7 +53,7 @@ def enable_crash_marker(folder: Path) -> None:
     with contextlib.suppress(OSError):
         marker = (folder / MARKER_FILE).open("wb", buffering=0)
         faulthandler.enable(marker)
-        # Reserves the space now, because the disk may be full at the time of the crash.
+        # Reserves the space for the crash marker file now, because the disk may be full at the time of a crash.
         allocate(marker.fileno(), 0, _BYTES_MAX)
 
 

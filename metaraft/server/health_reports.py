@@ -28,7 +28,7 @@ FIRST_REPORT_TIMEOUT_S = 3.0
 to be late."""
 
 TRANSFER_INTERVAL_S = 10.0
-"""The pause between two attempts to transfer leadership. Commands have to wait during each attempt."""
+"""The pause between two attempts to transfer leadership. Client commands have to wait during each attempt."""
 
 _FOLLOWER_SNAPSHOT_LEVEL = 4  # below this feature level, only the leader can send snapshots
 
@@ -40,7 +40,8 @@ class HealthReports:
         self._slot = slot
         self._limits = limits
         self._reports: dict[tuple[int, str], tuple[float, MemberReport, int]] = {}
-        self._skews_ms: dict[int, int] = {}  # clock offset in each member's last report, by slot
+        # The offset of each member's clock from ours in its last health report, keyed by slot.
+        self._skews_ms: dict[int, int] = {}
         self.growth_refusal: Unavailable | None = None
         """The error for commands that add metadata, or None if they are allowed."""
         self.all_commands_refusal: Unavailable | None = None

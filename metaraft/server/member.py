@@ -195,7 +195,7 @@ class Member:
             self.journal,
             self.store,
             status=lambda: self.ready_loop.status,
-            # `run` creates the loop.
+            # The lambda is needed because `self.ready_loop` is only created later, by `run`.
             on_change=lambda slot, up: self.ready_loop.handle_connection_change(slot, up),  # noqa: PLW0108
         )
         self._membership_sync = MembershipSync(
@@ -500,7 +500,7 @@ class Member:
     def _build_health_report(self) -> MemberReport:
         journal, free = self.journal, self._space.free
         with translate_disk_errors():
-            # This space also appears used up for a moment while a new segment starts.
+            # The journal's preallocated space also appears used up for a moment while a new segment starts.
             preallocated = journal.preallocated
             used_up = self.store.preallocated.is_used_up or (
                 preallocated.is_used_up and not can_preallocate(free, preallocated.piece)
@@ -608,7 +608,8 @@ class Member:
         with translate_disk_errors():
             async with self.compaction.lock:
                 durable = await trio.to_thread.run_sync(self.store.sync)
-        # Recompute the index, because a member or a copy may have started to need older entries during the sync.
+        # Recompute the oldest needed log index, because a member or a database copy may have started to need older
+        # entries during the sync.
         self.ready_loop.schedule_log_compaction(min(needed_from(), highest, durable))
 
     # ---- client requests

@@ -54,8 +54,8 @@ class MembershipChanges:
 
     @property
     def has_requests(self) -> bool:
-        """Whether a request is pending, in which case each step must call `change_to_propose` and
-        `record_step_outcome`."""
+        """Whether a request for a membership change or a leadership transfer is pending, in which case each Raft step
+        must call `change_to_propose` and `record_step_outcome`."""
         return self._pending is not None or self._transfer is not None
 
     @property

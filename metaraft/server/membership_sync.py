@@ -188,7 +188,8 @@ class MembershipSync:
     # ---- requests
 
     def rpc_handlers(self, ready_loop: ReadyLoop) -> dict[int, Callable[[Request, Reply], None]]:
-        """Return the RPC handlers for reading the membership, changing it and transferring leadership, by method."""
+        """Return the RPC handlers for reading the membership, changing it and transferring leadership, keyed by
+        method."""
 
         def handle_members(_request: Request, reply: Reply) -> None:
             status = ready_loop.status

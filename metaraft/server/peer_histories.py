@@ -74,8 +74,8 @@ class PeerHistories:
         self._contradicted_at: dict[int, float] = {}
         self._connections: dict[int, trio.CancelScope] = {}
         self._started_at = math.inf
-        self._committed_entry = 0  # highest committed index that another member has reported
-        self._lost_entry = 0  # highest index that this member had acknowledged but was found to lack
+        self._committed_entry = 0  # highest committed log index that another member has reported
+        self._lost_entry = 0  # highest log index that this member had acknowledged but was found to lack
 
     @property
     def forked_slots(self) -> tuple[int, ...]:

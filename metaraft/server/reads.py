@@ -30,8 +30,8 @@ SERVE_TIME_SLICE_S = 0.004
 """How long answering reads may block the event loop at a time. This is far below the heartbeat interval."""
 
 WATCH_HOLD_S_MAX = 3.0
-"""The longest time that a watch (a long-polling query) is kept waiting, even if slow syncs have extended its deadline.
-Its client may want to watch additional things by then."""
+"""The longest time that a watch (a long-polling query) is kept waiting, even if slow disk syncs have extended its
+deadline. Its client may want to watch a different set of metadata by then."""
 
 WATCH_DEADLINE_MARGIN_S = 0.4
 """How long before its deadline a watch (a long-polling query) that has found no change is answered."""

@@ -196,7 +196,7 @@ class ReadyLoop:
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
         self._is_inbox_urgent = False
-        # Result of a step that another task began and the loop must finish.
+        # Result of a Raft step that another task began and that the loop's own task must finish.
         self._unfinished: Ready | Exception | None = None
         self._mark_due_at = 0.0  # when the journal's next MARK record is due; infinity if none is needed
         self._answered = trio.Event()
@@ -229,7 +229,7 @@ class ReadyLoop:
 
     @property
     def slow_sync_s(self) -> float:
-        """The duration of the longest recent sync on any member, or 0 if none was slow."""
+        """The duration of the longest recent disk sync on any member, or 0 if no sync was slow."""
         return self._slow_sync_s if time.monotonic() < self._slow_sync_until else 0.0
 
     @property
@@ -334,7 +334,8 @@ class ReadyLoop:
                 if not self._logic.can_propose:
                     self._wake.wake_no_later_than(self._next_wakeup())
                     return
-                self._flush_responses()  # sends responses now, because the next step will block on its sync
+                # Sends responses now, because the next Raft step will block on its journal sync.
+                self._flush_responses()
             self._confirm_reads_as_sole_voter()
         except Exception as error:  # noqa: BLE001 - passed to the loop's task, which raises it
             self._unfinished = error
@@ -389,8 +390,8 @@ class ReadyLoop:
         return self._unmet_bytes > 0
 
     def replication_lag(self) -> dict[int, int]:
-        """Return how many entries each recently responding follower lags behind, by slot. Empty unless this member
-        leads."""
+        """Return how many log entries each recently responding follower lags behind, keyed by slot. Empty unless this
+        member is the leader."""
         return self._core.replication_lag(trio.current_time()) if self.is_leader else {}
 
     @property
@@ -442,7 +443,8 @@ class ReadyLoop:
             raise unfinished
         if unfinished is not None:
             await self._finish_step(unfinished)
-            if rings == 1:  # the only wake-up was for the unfinished step, so another step would be empty
+            # The only wake-up was for the unfinished Raft step, so another step would have nothing to do.
+            if rings == 1:
                 return
         inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
         await self._finish_step(self._begin_step(await self._preallocate_space_or_drop_messages(inbox)))

@@ -14,7 +14,8 @@ copy is done.
 """
 
 LATENCY_MARGIN_S = 0.02
-"""The margin in the test for slow commits: they are slow if they take more than twice their usual time plus this."""
+"""The margin used to detect slow commits: a commit is slow if it takes more than twice the usual commit time plus this
+margin."""
 
 _SAMPLE_S = 0.02  # minimum interval between two commits whose latency is measured
 _USUAL_ROUNDS = 16

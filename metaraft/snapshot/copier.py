@@ -67,7 +67,7 @@ class DatabaseCopier:
         self.copies: list[DatabaseCopy] = []
         self._bytes_per_s = limits.snapshot_bytes_per_s
         self._slowdown = slowdown
-        self._allowed_at = 0.0  # the time from which the rate limit allows the next step
+        self._allowed_at = 0.0  # the time from which the rate limit allows the next step of a database copy
 
     @contextmanager
     def begin_copy(self, purpose: CopyPurpose) -> Iterator["DatabaseCopy"]:
@@ -85,7 +85,7 @@ class DatabaseCopier:
         """Pause as long as the throttle and the rate limit require, after a step that started at `began` and copied
         `size` bytes."""
         now = trio.current_time()
-        # Capped at 1 s, because a step that took longer was paused rather than working.
+        # The step's duration is capped at 1 s, because a step that took longer was paused rather than working.
         until = now + yields * (self._slowdown() - 1) * min(now - began, 1.0)
         if self._bytes_per_s is not None and size:
             self._allowed_at = max(self._allowed_at, began) + size / max(1, self._bytes_per_s)
@@ -105,14 +105,14 @@ class DatabaseCopy:
         self.purpose = purpose
         self.step: Literal["copy", "check", "send"] = "copy"
         self.fraction_done = 0.0
-        """The fraction of the current step (copy, check or send) that is done."""
+        """The fraction of the database copy's current step (copy, check or send) that is done."""
         self.index = copier.store.applied
         """The lowest applied log index that the finished database copy can have."""
         self.size = 0
         """The number of bytes written to the file so far."""
         self.has_changes = False
-        """Whether rows were overwritten in the copy, in which case its free pages may still have their previous
-        content."""
+        """Whether rows were overwritten in the database copy, in which case its free pages may still contain the old
+        rows."""
 
     async def write_to_file(self, file: Path, *, hashes: bool = True, hang_s: float = math.inf) -> SnapshotInfo:
         """Write a synced copy of the database into an empty file. The caller must verify its rows.

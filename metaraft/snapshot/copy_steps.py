@@ -35,7 +35,8 @@ _HASH_STEP_BYTES = 16 * MIB
 """How many bytes of the copied file are hashed in one step."""
 
 _TRANSACTIONS_PER_MAPPING = 256
-"""The number of transactions after which the child maps the database again, in order to free its page tables."""
+"""The number of transactions after which the child process that copies the database maps it again, in order to free its
+page tables."""
 
 
 class CopyJob(msgspec.Struct, frozen=True):

@@ -79,8 +79,8 @@ FAILURES_MAX = 3
 """The number of consecutive attempts without progress after which a member tries the next snapshot source."""
 
 KEEPALIVE_INTERVAL_S = 10.0
-"""The interval of the keep-alive requests to the source while a snapshot is being verified. They make a source of an
-earlier release retain its log."""
+"""The interval of the keep-alive requests to the member that sent a snapshot, while the snapshot is being verified.
+They make a member of an earlier release retain its log."""
 
 _FULL = (*DISK_FULL_ERRNOS, errno.EFBIG)
 
@@ -159,7 +159,7 @@ class SnapshotFetcher:
         self._source = 0
         self._index_min = 0
         self._failure = ""
-        self._attempts_left = 0  # remaining attempts with the current source
+        self._attempts_left = 0  # remaining attempts to fetch a snapshot from the current source member
         self._needed = trio.Event()
         self._partial: _PartialSnapshot | None = None
         self._refused = ""  # BLAKE3 of a refused snapshot, kept until the refusal is reported to a source

@@ -89,7 +89,8 @@ class LogRetention:
 
     @property
     def retention_start_by_slot(self) -> dict[int, int]:
-        """For each member that is catching up from a snapshot, the index from which the log is retained, by slot."""
+        """Return the index from which the log is retained for each member that is catching up from a snapshot, keyed by
+        slot."""
         return {slot: hold.start for slot, hold in self._holds.items()}
 
     def compaction_index(self, journal: Journal, allowance: RetentionLimits, mirrored: int) -> int:

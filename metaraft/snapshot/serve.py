@@ -177,7 +177,7 @@ class SnapshotServer:
             return await transfer.read_piece(piece.offset)
         if transfer.file is None:
             raise transfer.failure or _no_such_snapshot_error()
-        # Duplicated, because the transfer may close its descriptor during the read.
+        # The file descriptor is duplicated, because the transfer may close its own descriptor during the read.
         began, file = trio.current_time(), os.dup(transfer.file)
         try:
             content = await in_thread(os.pread, file, piece.length, piece.offset)

@@ -76,8 +76,8 @@ LINGER_S = 0.1
 """How long a follower gathers committed entries before it applies them. This is one heartbeat interval."""
 
 LINGER_ENTRIES_MAX = 32
-"""The number of gathered entries at which a follower stops waiting and applies them. Until they are applied, direct
-reads of their keys have to go to the leader."""
+"""The number of committed but unapplied log entries at which a follower stops waiting for more and applies them. Until
+they are applied, reads of the keys that they change have to go to the leader."""
 
 TRANSACTION_OPEN_S = 0.05
 """How long the leader's database write transaction stays open for additional log entries. Long-polling reads of change
@@ -327,7 +327,7 @@ class Applier:
         """Pause applying: wait for the open transaction to end, and begin no new one until the context exits."""
         self._resumed = resumed = trio.Event()
         try:
-            # Polls, because setting an event would slow down every transaction.
+            # Polls for the end of the transaction, because setting an event would slow down every transaction.
             while self._is_in_slice:  # noqa: ASYNC110
                 await trio.sleep(TRANSACTION_OPEN_S / 10)
             yield

@@ -26,8 +26,8 @@ HASH_POINT_INTERVAL_MS = 1000
 write its cached counters to the rows, which is negligible once a second."""
 
 HASH_POINTS_PER_REPORT = 8
-"""How many of its newest row checksums a member puts in each report. It sends several because reports may be lost, or
-may be ahead of what the leader has applied."""
+"""How many of its newest row checksums a member puts in each health report. It sends several because reports may be
+lost, or may be ahead of what the leader has applied."""
 
 HASH_POINTS_KEPT = 64
 """How many row checksums are kept in memory. Members can be compared while they are at most this many seconds of writes
@@ -117,8 +117,8 @@ class DivergenceDetector:
         return describe_difference(dispute, self._slot, mine, right, self._majority)
 
     def describe_differing_members(self) -> dict[int, str]:
-        """On the leader, describe each member whose rows differ, by slot. A member is listed until its checksums agree
-        again."""
+        """On the leader, describe each member whose rows differ, keyed by slot. A member is listed until its checksums
+        agree again."""
         if self._dispute is None:
             return {}
         dispute, right = self._dispute

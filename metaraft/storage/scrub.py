@@ -43,8 +43,8 @@ from metaraft.storage.inspect import AppliedRow, ScrubBookmark, set_hash_mismatc
 from metaraft.storage.read_ahead import ReadAhead
 
 PIECE_S = 0.001
-"""How long the scrub reads rows before it pauses. This covers a few hundred rows, and takes about as long as one
-commit."""
+"""How long the database scrub reads rows before it pauses. This covers a few hundred rows, and takes about as long as
+one commit."""
 
 PAUSE_FACTOR = 19
 """How long the scrub sleeps after each piece of work, as a multiple of the piece's duration. This limits it to a
@@ -117,7 +117,7 @@ class Scrub:
         self._tree = tree
         self._read_ahead = read_ahead
         self._path = path
-        # Held during a commit, and while the scrub begins or ends reading a range of rows.
+        # Held during a database commit, and while the scrub begins or ends reading a range of rows.
         self._lock = threading.Lock()
         self._reading = threading.Lock()
         self._index = applied.index

@@ -89,7 +89,7 @@ class ChangedKeySpools:
                 self.open.remove(spool)
 
     def fail_copies(self, error: Unavailable) -> None:
-        """Make all running copies fail with `error`."""
+        """Make all running copies of the database fail with `error`."""
         with self._lock:
             self._latest = 0, ()
             for spool in self.open:

@@ -57,7 +57,7 @@ def _reset_counters(rows: SalvageDatabase, counters: Counters, buckets: Mapping[
     for bucket in buckets.values():
         is_due = lookups.is_converting(rows, bucket) or has_gap(bucket, Kind.CONVERSION, Kind.REWRITE)
         rows.delete_prefixes(bucket_rows_prefix(bucket, Kind.CONVERSION))
-        # If the bucket's row may be outdated, its storage scheme is only a guess.
+        # If the bucket's row may be outdated, the storage scheme in that row is only a guess.
         if is_due and counters.state.level >= 2 and bucket_rows_prefix(bucket) not in rows.gaps:
             start_bucket_conversion(counters, bucket)
         if has_gap(bucket, Kind.VERSION, Kind.PAST, Kind.TWIN):
@@ -69,7 +69,7 @@ def _reset_counters(rows: SalvageDatabase, counters: Counters, buckets: Mapping[
     for name, one in all_classes(rows).items():
         rows.store(class_key(name), DefinedClass(one.storage_class))
     for key, _ in rows.scan_prefixes(Kind.NAMED_KEY):
-        if key.partition(b"\0")[2]:  # a usage counter, not the key itself
+        if key.partition(b"\0")[2]:  # a usage counter of a named encryption key, not that key's own row
             rows.delete(key)
 
 

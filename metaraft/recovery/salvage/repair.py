@@ -42,7 +42,7 @@ def recreate_essential_rows(rows: SalvageDatabase, host: RecoveryHostInfo) -> No
             state.clock = state.clock or (Clock(date_ms, date_ms) if date_ms else None)
             state.next_bucket_id = max(state.next_bucket_id, max(rows.bucket_ids(), default=0) + 1)
             rows.store(STATE_KEY, state)
-            # Their keys depend on counters in the lost state row.
+            # The keys of these rows depend on counters in the lost state row.
             rows.delete_prefixes(Kind.RESULTS, Kind.ACCESS_CHANGES)
             rows.gaps.add(prefix_range(kind_prefix(Kind.RESULTS)))
         rows.store(_SPACE_KEY, Space(revision))

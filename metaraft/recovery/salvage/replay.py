@@ -133,7 +133,7 @@ class _GapTrackingMachine(Machine):
             result, keep = Failed("unavailable", "RowRot", "the command needs a metadata row that is lost"), False
         if envelope.key in self._repeated or not self._update_gaps_after_put(envelope, result):
             self._update_gaps_after_command(envelope, result)
-        self._counters.load()  # reload, because cached counters would hide the next command's reads
+        self._counters.load()  # reload the counters, because cached values would hide which rows the next command reads
         return result, keep
 
     def _update_gaps_after_put(self, envelope: Envelope, result: Result) -> bool:

@@ -52,8 +52,10 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.SLICE_SCAN: _COUNTED,
     # The host's disks are registered again.
     Kind.DISK: LossRule(LossHandling.GUARDED, "the states and storage classes of disks"),
-    Kind.CLASS: LossRule(LossHandling.GUARDED, "unused storage classes"),  # versions store a copy of their class
-    Kind.TARGET: LossRule(LossHandling.DROPPED, "targets"),  # replication and notifications to them are dropped too
+    # Each object version stores a copy of its storage class.
+    Kind.CLASS: LossRule(LossHandling.GUARDED, "unused storage classes"),
+    # Replication and notifications to a lost target are dropped with it.
+    Kind.TARGET: LossRule(LossHandling.DROPPED, "targets"),
     Kind.EDGE: LossRule(LossHandling.DROPPED, "edges"),
     Kind.BACKUP: LossRule(LossHandling.DROPPED, "backup schedules"),
     # Access control rows, handled by `metaraft.recovery.salvage.access`.
@@ -66,7 +68,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     # Identities that use a lost policy are denied all access.
     Kind.POLICY: LossRule(LossHandling.DROPPED, "named policies"),
     Kind.POLICY_DOCUMENT: LossRule(LossHandling.DROPPED),  # a lost document is replaced by one that denies everything
-    Kind.INLINE_POLICY: _GUARDED,  # identities that may have lost one are denied all access
+    Kind.INLINE_POLICY: _GUARDED,  # identities that may have lost an inline policy are denied all access
     Kind.SIGN_OUT: LossRule(LossHandling.DROPPED),  # if lost, all console sessions are signed out
     Kind.NAMED_KEY: LossRule(LossHandling.GUARDED, "encryption keys"),  # a key whose row may be outdated is disabled
     Kind.USER_ID: _INDEXED,  # the id of a lost user stays reserved
