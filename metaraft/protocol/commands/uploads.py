@@ -57,7 +57,8 @@ class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     chunks: tuple[StoredChunk, ...] = ()
 
     level_min, heavy, grows = 1, False, True
-    # The command affects no read of an object, because the part is not readable until its upload is completed.
+    # The command affects no read of an object: for existing objects it can only add replica locations, and a read need
+    # not return all locations.
     changed_keys = ()
 
 
