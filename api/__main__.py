@@ -51,7 +51,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.log import get_logger
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 from cluster.process import initialize_node, raise_open_files_limit
 
 RESERVED_FILE_DESCRIPTORS = 256
@@ -79,7 +79,7 @@ def main() -> RoleExit:
     log = get_logger("api")
     try:
         config = limit_connections_to_open_files(load(arguments.config), raise_open_files_limit())
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
         node = config.node_named(arguments.node)
         if not isinstance(node, ApiConfig):
             raise Refused("BadConfig", f"{node.name} is not an API process; see [[api]] in {arguments.config}")

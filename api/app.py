@@ -76,7 +76,7 @@ from api.protocols.iam.composition import compose_iam
 from api.protocols.iam.external_users import ExternalUsers
 from api.protocols.iam.ldap.users import LdapUsers
 from api.protocols.origin.addresses import public_listener
-from api.protocols.origin.calls import POLLED_PATHS, RegistryCallHandlers
+from api.protocols.origin.calls import POLLED_PATHS, EdgeReportAndEvictionHandlers
 from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.gate import EdgeRequestMiddleware
 from api.protocols.origin.registry import EdgeRegistry
@@ -105,7 +105,7 @@ from api.runtime.server.connection_limits import Connections, ErrorResponse
 from api.runtime.server.failed_logins import FailedLogins
 from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
-from api.runtime.server.request_limit import RequestLimit
+from api.runtime.server.request_limit import AdaptiveRequestLimit
 from api.runtime.server.request_log import request_ids
 from api.steward.replication.examination import check_target_for_rule, probe_target_features
 from cluster.config import Config
@@ -138,19 +138,19 @@ class DataPath:
     authorizer: Authorizer
     ldap: LdapUsers
 
-    async def read_revision(self) -> None:
+    async def read_metadata_revision(self) -> None:
         """Read the latest revision of the cluster's metadata. Uploads attach this revision to the chunks that they
         store."""
         await self.nodes.space.read(since=trio.current_time())
 
 
 @dataclass(frozen=True)
-class ObjectApp(DataPath):
+class ObjectPortComponents(DataPath):
     """The data path plus the object port, including the components that the operator port also uses."""
 
     object: PortApp
     connections: Connections
-    request_limit: RequestLimit
+    request_limit: AdaptiveRequestLimit
     rates: RateLimiter
     router: Router
     edges: EdgeRegistry
@@ -170,11 +170,13 @@ class ObjectApp(DataPath):
     async def adapt_request_limit(self) -> None:
         """Keep adjusting the limit on concurrent requests to the current load, until cancelled."""
         port, meta = self.object.port, self.meta
-        await self.request_limit.run(self.read_revision, lambda: port.in_flight, lambda: meta.deadline_extension_s)
+        await self.request_limit.run(
+            self.read_metadata_revision, lambda: port.in_flight, lambda: meta.deadline_extension_s
+        )
 
 
 @dataclass(frozen=True)
-class ApiComponents(ObjectApp):
+class ApiComponents(ObjectPortComponents):
     """Both ports of one API process, and the services that must run for them."""
 
     operator: PortApp
@@ -226,7 +228,9 @@ def _build_data_path(config: Config, me: NodeIdentity, root: Credentials, cluste
     )
 
 
-def _add_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
+def _add_object_port(
+    data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes
+) -> ObjectPortComponents:
     meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _metadata_deadline_s(config)
     sealer, keyring = data.sealer, data.keyring
     cursors = Cursors(cluster_key, root.secret_key.encode())
@@ -268,7 +272,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
     router = Router(native, s3.dialect, iam, admin, website, visits, config.s3.domains)
     browsers = BrowserMiddleware(router, config.s3, process.ports, operations.buckets)
     edges = EdgeRegistry(meta, deadline_s)
-    edge_calls = RegistryCallHandlers(edges, config.cluster_id, data.nodes.space)
+    edge_calls = EdgeReportAndEvictionHandlers(edges, config.cluster_id, data.nodes.space)
 
     def route(request: Request) -> Awaitable[Response]:
         if request.claimed and not request.edge and not is_public_address(request.client):
@@ -286,7 +290,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
         config.audit,
         config.unresolved_path(config.audit.directory),
         name,
-        wait_resumed=data.nodes.space.wait_resumed,
+        wait_resumed=data.nodes.space.wait_until_cluster_resumed,
         base=config.base,
     )
     data.nodes.workers.states += audit.workers
@@ -300,22 +304,24 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
             "counters": counters,
             "spans": spans,
         }
-        return ObjectPort(logins.with_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options)
+        return ObjectPort(
+            logins.with_failed_login_delay(handler), errors, limits, ids, deadline_s=deadline_s, **options
+        )
 
-    connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
-    connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_requests + edges.waiting
+    connections, limit = Connections(limits, router.error), AdaptiveRequestLimit(limits, config.timings)
+    connections.waiting = lambda: len(connections.stalls) + operations.feeds.waiting_request_count + edges.waiting
     request_slots = RequestSlots(
         limits,
         lambda: limit.requests_max,
         connections.waiting,
-        wait_s=memory_budget.scaled_wait_s(WAIT_S),
+        wait_s=memory_budget.buffer_wait_timeout_s(WAIT_S),
         connections=connections.open,
     )
     data.nodes.workers.limited = request_slots.rates.reached
     port = new_port(edge_gate.handle, router.error, admit=edge_gate.admit, polled=POLLED_PATHS, places=request_slots)
     checks = HealthChecker(config, meta, data.nodes, process, StatusHealthChecks(config, status))
     health = partial(health_blueprint, checks, ids, config, process)
-    return ObjectApp(
+    return ObjectPortComponents(
         **vars(data),
         object=PortApp(port, health("object"), browsers.is_s3),
         connections=connections,
@@ -338,7 +344,7 @@ def _add_object_port(data: DataPath, config: Config, name: str, root: Credential
     )
 
 
-def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity) -> ApiComponents:
+def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, me: NodeIdentity) -> ApiComponents:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status, key_problems = parts.status, parts.key_problems
     events, traffic = History(status.poll, is_settled=status.can_skip_poll), TrafficSampler(parts.counters, nodes)
@@ -346,7 +352,7 @@ def _add_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIden
     siblings = SiblingMetrics(
         config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events, parts.rates)
     )
-    router.admin.read_metrics = siblings.read_all
+    router.admin.read_metrics = siblings.read_metrics_of_all_processes
     metrics = Metrics(config, name, status, siblings)
     links = PresignedLinks(
         config.s3.public_url, parts.process.ports, Regions(config.s3.region).region_of(None), config.cluster_id

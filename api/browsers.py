@@ -47,9 +47,9 @@ class BrowserMiddleware:
         self._ports = ports
         self._console = urlsplit(section.console_url)
         self._route: Handler = self._handle_like_minio if section.like_minio else router.handle
-        self.handle: Handler = self._handle_with_sandbox if section.console_url else self._route
+        self.handle: Handler = self._handle_and_sandbox_response if section.console_url else self._route
 
-    async def _handle_with_sandbox(self, request: Request) -> Response:
+    async def _handle_and_sandbox_response(self, request: Request) -> Response:
         response = await self._route(request)
         is_page = request.method == "GET" and self._may_share_console_origin(request)
         return response.with_headers(sandbox_headers(response.headers)) if is_page else response
@@ -110,7 +110,7 @@ class BrowserMiddleware:
         if not is_resolved and "host" in headers and ".localhost" in headers["host"]:
             return self._handle_localhost_subdomain(request)
         if "authorization" in headers:
-            if headers["authorization"][:3] == "AWS" or not _has_foreign_credentials(request):
+            if headers["authorization"][:3] == "AWS" or not _has_third_party_credentials(request):
                 return self._router.handle(request)
             request = replace(request, headers={name: headers[name] for name in headers if name != "authorization"})
         if request.method not in ("GET", "HEAD") or b"Signature=" in request.query:
@@ -147,7 +147,7 @@ class BrowserMiddleware:
         return f"{scheme}://{host_name(host)}:{self._ports['operator']}/" if host and not request.edge else ""
 
 
-def _has_foreign_credentials(request: Request) -> bool:
+def _has_third_party_credentials(request: Request) -> bool:
     """Return whether the Authorization header is meant for a proxy or an application instead of Trilith.
 
     Such software adds the header to every request.

@@ -43,8 +43,8 @@ from cluster.local.key_files import EXTRA_MARK
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
 from cluster.memory import memory_budget
-from cluster.outside_proxy import set_proxy
-from cluster.process import release_memory
+from cluster.outside_proxy import apply_outbound_config
+from cluster.process import release_freed_memory
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.rpc.streams import Connection
 from cluster.tasks import move_on_after_unfrozen_time
@@ -66,7 +66,7 @@ async def run_extra_process(number: int, channel_fd: int, link_fd: int) -> RoleE
         try:
             setup = await receive(link, ExtraProcessSetup)
             memory_budget.own_bytes = setup.budget_bytes
-            set_proxy(setup.config.outbound)
+            apply_outbound_config(setup.config.outbound)
             tune_memory_management()
             extra = _ExtraProcess(setup, socket.socket(fileno=channel_fd), link)
         except trio.BrokenResourceError:
@@ -90,7 +90,7 @@ class _PassedConnectionListener(Listener):
         super().__init__(channel, tls)
         self._stop = stop
 
-    def accept_pending(self, most: int) -> list[AcceptedConnection]:
+    def accept_pending_connections(self, most: int) -> list[AcceptedConnection]:
         found: list[AcceptedConnection] = []
         with suppress(BlockingIOError):
             while len(found) < most:
@@ -125,7 +125,7 @@ class _ExtraProcess:
         self._channel = _PassedConnectionListener(channel, tls, self._stop)
         self._public_files = [str(config.path(config.identity.tls) / name) for name in (CERTIFICATE, KEY)]
         self._apps = apps = _build_components_like_main_process(setup)
-        apps.router.admin.read_metrics = self._read_metrics
+        apps.router.admin.read_metrics = self._fetch_node_metrics
         self._stopping, self._metrics_request = trio.Event(), _MetricsRequest()
         self._is_terminated = False
         self._cpu_s = self._loop_cpu_s = 0.0
@@ -150,14 +150,14 @@ class _ExtraProcess:
             services.start_soon(run_workers, [apps.key_uses.worker()], config.timings, nodes.workers)
             services.start_soon(apps.adapt_request_limit)
             services.start_soon(apps.operations.feeds.cancel_waits_on_stop, self._stopping)
-            services.start_soon(self._record_signals)
-            services.start_soon(self._report_periodically)
-            release_memory()
+            services.start_soon(self._record_shutdown_signals)
+            services.start_soon(self._send_reports_to_main_process)
+            release_freed_memory()
             port = apps.object, [self._channel], apps.connections, apps.ids
             await serve("own", *port, stopping=self._stopping, graceful_s=GRACEFUL_SHARE * config.timings.shutdown_s)
             await apps.writer.finish()
             with move_on_after_unfrozen_time(1), suppress(TrilithError):
-                await self._read_metrics()  # sends the final counters to the main process
+                await self._fetch_node_metrics()  # sends the final counters to the main process
                 await apps.key_uses.report()
             services.cancel_scope.cancel()
 
@@ -165,7 +165,7 @@ class _ExtraProcess:
         if not self._stopping.is_set():
             begin_shutdown(self._stopping, self._config.timings.shutdown_s)
 
-    async def _record_signals(self) -> None:
+    async def _record_shutdown_signals(self) -> None:
         """Record SIGTERM and SIGINT without stopping.
 
         The main process coordinates the shutdown, because it may still be passing connections to this process.
@@ -174,7 +174,7 @@ class _ExtraProcess:
             async for _ in signals:
                 self._is_terminated = True
 
-    async def _report_periodically(self) -> None:
+    async def _send_reports_to_main_process(self) -> None:
         self._loop_cpu_s = time.thread_time()
         certificate, key = self._public_files
         while True:
@@ -185,7 +185,7 @@ class _ExtraProcess:
                     self._channel.public_tls = ReloadingCertificate(certificate, key).context
             self._metrics_request, metrics_request = _MetricsRequest(), self._metrics_request
             with suppress(trio.BrokenResourceError):
-                await send(self._link, self._next_report(wants_metrics=metrics_request.due.is_set()))
+                await send(self._link, self._build_report_for_main_process(wants_metrics=metrics_request.due.is_set()))
                 reply = await receive(self._link, ReportReply)
                 metrics_request.metrics = reply.metrics
                 if reply.surplus is not None:
@@ -194,21 +194,21 @@ class _ExtraProcess:
             with trio.move_on_after(REPORT_S):
                 await self._metrics_request.due.wait()
 
-    async def _read_metrics(self) -> dict[str, ProcessMetrics | None]:
+    async def _fetch_node_metrics(self) -> dict[str, ProcessMetrics | None]:
         """Send a report to the main process immediately, and return the metrics of the entire node from its reply."""
         (metrics_request := self._metrics_request).due.set()
         with move_on_after_unfrozen_time(TIMEOUT_S):
             await metrics_request.answered.wait()
         return {self._apps.process.name: metrics_request.metrics}
 
-    def _next_report(self, *, wants_metrics: bool) -> ExtraProcessReport:
+    def _build_report_for_main_process(self, *, wants_metrics: bool) -> ExtraProcessReport:
         apps, cpu_s, loop_cpu_s = self._apps, time.process_time(), time.thread_time()
         report = ExtraProcessReport(
             metrics=apps.siblings.read(),
             workers=apps.nodes.workers.encode(),
             cpu_s=cpu_s - self._cpu_s,
             loop_cpu_s=loop_cpu_s - self._loop_cpu_s,
-            active=apps.connections.count_active(),
+            active=apps.connections.count_busy_connections(),
             has_public_certificate=self._channel.public_tls is not None,
             is_dispensable=not apps.connections.open and apps.audit.is_flushed,
             is_terminated=self._is_terminated,

@@ -44,7 +44,7 @@ class KeyReloader:
         The task counts as started after the first attempt to read the files. If a file is missing or invalid, the
         current keys stay in use.
         """
-        await self._record_loaded_versions(())
+        await self._record_loaded_key_versions(())
         with suppress(Refused):  # the worker below retries immediately
             await self._reload_keys()
         task_status.started()
@@ -53,21 +53,21 @@ class KeyReloader:
 
     async def _reload_keys(self) -> float:
         found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read_key_files, self._config)
-        if self._keyring.replace_root(root, accepted):
+        if self._keyring.replace_root_secret(root, accepted):
             _log.info("root_key_replaced", accepted=len({root.secret_key, *accepted}))
         self._cursors.replace(*cluster_keys, root.secret_key.encode())
         if cluster_keys != self._cluster_keys:
-            self._sealer.replace_keys(*cluster_keys)
+            self._sealer.replace_cluster_keys(*cluster_keys)
             self._cluster_keys = cluster_keys
             _log.info("cluster_keys_read", keys=len(cluster_keys))
         if found != self._recorded_versions:
-            await self._record_loaded_versions(found)
+            await self._record_loaded_key_versions(found)
             self._recorded_versions = found
         if self._keyring.undecryptable:
-            await self._retry_decryption(self._keyring.undecryptable)
+            await self._retry_decrypting_secret_key(self._keyring.undecryptable)
         return CHECK_S
 
-    async def _retry_decryption(self, access_key: str) -> None:
+    async def _retry_decrypting_secret_key(self, access_key: str) -> None:
         """Retry to decrypt the secret of an access key.
 
         The status keeps reporting the failure until the cluster key decrypts the secret, or the access key is removed.
@@ -79,7 +79,7 @@ class KeyReloader:
         else:
             self._keyring.undecryptable = ""
 
-    async def _record_loaded_versions(self, used: Versions) -> None:
+    async def _record_loaded_key_versions(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(record_loaded_keys, self._config, self.name, used)
         # The process can still serve, but key rotation commands wait for the record of loaded key versions.

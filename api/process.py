@@ -18,8 +18,8 @@ from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.data.relay import RelayTopic
 from api.core.data.worker_reports import publish_workers
-from api.operator.extras.load import wait_until_busy
-from api.operator.status.hosts import joining_address
+from api.operator.extras.load import wait_until_process_is_busy
+from api.operator.status.hosts import host_address_while_joining
 from api.operator.trace.recorder import TraceRecorder
 from api.runtime.admission.rates import BURST_S
 from api.runtime.server.certificates import ReloadingCertificate
@@ -27,27 +27,27 @@ from api.runtime.server.kept_ports import (
     close_unused_inherited_sockets,
     keep_ports_open,
     reexec_if_ports_kept_open,
-    was_restarted,
+    was_process_reexecuted,
 )
 from api.runtime.server.lifetime import await_shutdown_signal, begin_shutdown
 from api.runtime.server.public_port import open_public_port, public_port_error
 from api.runtime.server.server import serve
-from api.runtime.server.sockets import Listener, address_of, bind
+from api.runtime.server.sockets import Listener, bind, socket_address_of
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.follower import HostSync
 from api.steward.host_sync.restart_order import HEALTHY_AFTER_S, wait_for_restart_turn
-from api.steward.host_sync.restarts import is_outdated, wait_until_outdated
+from api.steward.host_sync.restarts import has_outdated_settings, wait_until_settings_change
 from api.steward.host_sync.sharing import RENEWAL_CHECK_S, renew_certificate
 from cluster.config import ApiConfig, Config
 from cluster.errors import suppress_refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import Credentials, NodeIdentity
 from cluster.idle import run_idle_tracker
-from cluster.local.first_layout import was_created_as_server
+from cluster.local.first_layout import was_created_by_server_command
 from cluster.local.takeover import refuse_unfinished_takeover
 from cluster.log import get_logger
 from cluster.ports import refuse_insecure_listen
-from cluster.process import EXTRAS_VARIABLE, notify_ready
+from cluster.process import EXTRAS_VARIABLE, notify_supervisor_ready
 from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 
@@ -102,7 +102,8 @@ async def run_role(
         nonlocal restarts
         with trio.open_signal_receiver(signal.SIGURG) as requests:
             task_status.started()
-            if was_restarted() and is_outdated(config):  # a restart was requested while this process was starting
+            # A restart was requested while this process was starting.
+            if was_process_reexecuted() and has_outdated_settings(config):
                 keep_ports_open()
                 reexec_if_ports_kept_open()
             await anext(requests)
@@ -133,20 +134,20 @@ async def run_api(
     """Serve on both ports until `stopping` is set or the settings change, then finish the open requests."""
     apps = build_api_process(config, node.name, me, credentials, cluster_key)
     code, workers, parent = RoleExit.DONE, apps.nodes.workers, os.getppid()
-    workers.joining = joining_address(config)
+    workers.joining = host_address_while_joining(config)
     workers.phase, workers.started_s = "starting", time.time()
     tls = ReloadingCertificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
     extras: trio.abc.AsyncResource | None = None
 
     async def scale_with_load() -> None:
         nonlocal extras
-        cores = await wait_until_busy(apps.connections)
+        cores = await wait_until_process_is_busy(apps.connections)
         from api.operator.extras.counts import Counts  # imported late to save memory on an idle server
         from api.operator.extras.pool import ExtraProcessPool
 
         if not stopping.is_set():
             counts = Counts(apps.counters, apps.connections, apps.rates)
-            metrics, on_crash = apps.siblings.read, apps.writer.record_crash
+            metrics, on_crash = apps.siblings.read, apps.writer.request_replica_scan_after_crash
             extras = ExtraProcessPool(
                 config, node, credentials, cluster_key, apps.process, counts, workers, metrics, on_crash
             )
@@ -155,17 +156,17 @@ async def run_api(
 
     async def restart() -> None:
         nonlocal code
-        await _wait_for_settings_restart(config, apps)
+        await _wait_to_restart_for_new_settings(config, apps)
         code = RoleExit.AGAIN
         begin_shutdown(stopping, config.timings.shutdown_s)
 
     apps.process.ports |= {"object": ports.object.getsockname()[1], "operator": ports.operator.getsockname()[1]}
     # Read the listening addresses now, because a shutdown during startup closes the ports.
     scheme = "http" if tls is None else "https"
-    object_url, operator_url = (f"{scheme}://{address_of(port)}" for port in (ports.object, ports.operator))
+    object_url, operator_url = (f"{scheme}://{socket_address_of(port)}" for port in (ports.object, ports.operator))
     async with trio.open_nursery() as services:
         await start_services(services, apps, config, me)
-        await _start_periodic_work(services, apps, config)
+        await _start_periodic_workers(services, apps, config)
         services.start_soon(apps.operations.feeds.cancel_waits_on_stop, stopping)
         async with trio.open_nursery() as serving:
             start = partial(
@@ -179,7 +180,7 @@ async def run_api(
                 with_public, "hypercorn", apps.operator, [Listener(ports.operator, tls)], apps.operator_connections
             )
             _log.info("ready", object=object_url, operator=operator_url, pid=os.getpid())
-            notify_ready()
+            notify_supervisor_ready()
             services.start_soon(_mark_serving_when_ready, apps)
             services.start_soon(restart)
             if os.environ.get(EXTRAS_VARIABLE):
@@ -194,9 +195,9 @@ async def run_api(
     return code
 
 
-async def _wait_for_settings_restart(config: Config, apps: ApiComponents) -> None:
+async def _wait_to_restart_for_new_settings(config: Config, apps: ApiComponents) -> None:
     """Wait until the settings have changed and it is this process's turn to restart."""
-    await wait_until_outdated(config, apps.nodes.workers)
+    await wait_until_settings_change(config, apps.nodes.workers)
     await wait_for_restart_turn(config, apps.nodes)
     _log.info("stopping", reason="the settings have changed")
     # A standalone server keeps its ports open during the restart, because no other process accepts its connections.
@@ -204,7 +205,7 @@ async def _wait_for_settings_restart(config: Config, apps: ApiComponents) -> Non
         keep_ports_open()
 
 
-async def _start_periodic_work(services: trio.Nursery, apps: ApiComponents, config: Config) -> None:
+async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, config: Config) -> None:
     await services.start(apps.key_updates.run, apps.nodes.workers)
     log = partial(_log.warning, "certificate_not_renewed")
     renewal = Worker("certificate", partial(renew_certificate, config), RENEWAL_CHECK_S, log=log)
@@ -267,7 +268,7 @@ async def _create_default_bucket(apps: ApiComponents, config: Config) -> float:
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
     # A server starts without a bucket, as MinIO does.
-    if found is None and not (was_created_as_server(config) or apps.nodes.is_extra):
+    if found is None and not (was_created_by_server_command(config) or apps.nodes.is_extra):
         # Uses replicas, because the disks available for erasure coding are not known yet.
         with suppress_refused("BucketAlreadyExists"):
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))

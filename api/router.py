@@ -23,7 +23,7 @@ from hypercorn.typing import HTTPScope
 
 from api.core.operations.permissions.links import LINK_PARAMETER
 from api.operator.minio.admin.dialect import AdminDialect
-from api.protocols.iam.dialect import is_query_request
+from api.protocols.iam.dialect import is_iam_or_sts_request
 from api.protocols.rest.routes import TRANSACTIONS
 from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.formats.multipart_form import is_multipart_form
@@ -79,13 +79,13 @@ class Router:
 
     def handle(self, request: Request) -> Awaitable[Response]:
         """Pass a request to the protocol that it belongs to, and return the response."""
-        return self._select_dialect(request.method, request.path, request.query, request.headers).handle(request)
+        return self._select_protocol(request.method, request.path, request.query, request.headers).handle(request)
 
     def error(self, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
         """Return the error response for a request that failed outside its handler, in the format of its protocol."""
         method, path, headers = scope["method"], scope["raw_path"], _decode_headers(scope)
         is_cut = error.code in _TRUNCATED_HEAD_CODES and "authorization" not in headers
-        dialect = self.s3 if is_cut else self._select_dialect(method, path, scope["query_string"], headers)
+        dialect = self.s3 if is_cut else self._select_protocol(method, path, scope["query_string"], headers)
         return dialect.error(error, request_id, method, path)
 
     def is_s3(self, scope: HTTPScope) -> bool:
@@ -95,7 +95,7 @@ class Router:
         """
         headers = _decode_headers(scope)
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
-        return is_preflight or self._is_s3(scope["query_string"], headers) or self.is_website_host(headers)
+        return is_preflight or self._is_s3_request(scope["query_string"], headers) or self.is_website_host(headers)
 
     def is_bucket_or_website_host(self, headers: Mapping[str, str]) -> bool:
         """Return whether the Host header addresses a single bucket, in virtual-hosted style or as a website."""
@@ -105,19 +105,19 @@ class Router:
         """Return whether the Host header is a name under which a bucket is served as a website."""
         return self._website.bucket_for_host(headers.get("host", "")) is not None
 
-    def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
+    def _is_s3_request(self, query: bytes, headers: Mapping[str, str]) -> bool:
         return is_signed(headers.get("authorization", ""), query) or self._is_bucket_host(headers)
 
     def _is_bucket_host(self, headers: Mapping[str, str]) -> bool:
         return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
-    def _select_dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
+    def _select_protocol(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
         signed = is_signed(headers.get("authorization", ""), query)
         if not signed and self.is_website_host(headers):
             return self._website
         if _LINK in query and not signed and method != "OPTIONS":
             return self._visits
-        if is_query_request(method, path, query, headers) and not self._is_bucket_host(headers):
+        if is_iam_or_sts_request(method, path, query, headers) and not self._is_bucket_host(headers):
             return self.iam
         if path == TRANSACTIONS and not self._is_bucket_host(headers):
             return self.native

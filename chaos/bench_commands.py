@@ -47,7 +47,7 @@ from chaos.bench.large.steps import STEPS
 from chaos.bench.machine_limits import describe_python
 from chaos.bench.minio import other_stores, tables
 from chaos.bench.minio.stores import ROLES
-from chaos.bench.minio.workloads import WORKLOADS, build_client
+from chaos.bench.minio.workloads import WORKLOADS, compile_go_client
 from chaos.bench.scaling import ScalingBenchmark, ScalingResult
 from chaos.harness.programs import run_program
 from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_sigterm
@@ -159,14 +159,14 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
 @click.option(
     "--rounds",
     type=_POSITIVE_INT,
-    default=tables.BenchmarkTable.rounds,
+    default=tables.StoreComparison.rounds,
     show_default=True,
     help="Number of rounds for each table row.",
 )
 @click.option(
     "--seconds",
     type=_POSITIVE_SECONDS,
-    default=tables.BenchmarkTable.seconds,
+    default=tables.StoreComparison.seconds,
     show_default=True,
     help="Duration of each round, in seconds.",
 )
@@ -199,19 +199,19 @@ def compare_with_minio(
             "or use --table server",
         )
     version = run_program("minio", "--version").splitlines()[0]
-    client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
+    client, profiler = compile_go_client(folder.resolve()), Profiler(folder) if perf else None
     others = other_stores.read_store_versions() if only in (None, "others") else []
     click.echo("\n".join([describe_python(), version, *others]))
     report = {}
     for name, table in tables.TABLES.items():
         if only in (None, name) and (workloads := [one for one in table.workloads if one in rows or not rows]):
             chosen = replace(table, workloads=workloads, rounds=rounds, seconds=seconds)
-            report[name] = _print_minio_table(folder, chosen, client, profiler)
+            report[name] = _run_and_print_store_comparison(folder, chosen, client, profiler)
             _save_json_report(report, json_file)
 
 
-def _print_minio_table(
-    folder: Path, table: tables.BenchmarkTable, client: Path, profiler: Profiler | None
+def _run_and_print_store_comparison(
+    folder: Path, table: tables.StoreComparison, client: Path, profiler: Profiler | None
 ) -> list[tables.WorkloadResult]:
     rows: list[tables.WorkloadResult] = []
 
@@ -777,7 +777,7 @@ def measure_saturation(
     )
     for (workload, is_release, is_cold), cost in by_case.items():
         bases = by_case.get((workload, True, is_cold)), by_case[workload, is_release, False]
-        ratios = ("-" if base is None or base is cost else f"{cost.ratio_to(base):.2f}" for base in bases)
+        ratios = ("-" if base is None or base is cost else f"{cost.leader_cpu_ratio(base):.2f}" for base in bases)
         times = f"{median(cost.leader_us):.0f}", f"{median(cost.follower_us):.0f}"
         _print_table_row(workload, "release" if is_release else "this", "cold" if is_cold else "warm", *times, *ratios)
     _save_json_report(costs, json_file)
@@ -881,7 +881,7 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     log_only_errors()
     folder.mkdir(parents=True, exist_ok=True)
 
-    async def run_all() -> list[large.Results]:
+    async def run_all() -> list[large.LargeClusterResults]:
         return [await large.run(folder / f"{count}-objects", count, steps or STEPS, print_message) for count in objects]
 
     try:

@@ -20,7 +20,7 @@ import trio
 
 from api.client.terminal import print_json, print_message, unwrap_interrupt
 from chaos.combined import run as combined
-from chaos.crash.search import Recording, check_crash_states
+from chaos.crash.search import StraceRecording, check_crash_states
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import SyscallFault
 from chaos.faults.harness import RunLength, RunOptions
@@ -74,7 +74,9 @@ def _fault_command(name: str, targets: Sequence[str]) -> Callable[[FaultInjector
         @functools.wraps(inject)
         def run(target: str, seed: int | None, file: Path | None, **options: Any) -> None:
             drawn = choose_seed(seed)
-            _run_and_report(name, file, lambda folder: inject(folder, target, seed=drawn, say=print_message, **options))
+            _inject_faults_and_print_result(
+                name, file, lambda folder: inject(folder, target, seed=drawn, say=print_message, **options)
+            )
 
         return run
 
@@ -111,7 +113,9 @@ def _add_run_length_options(count_option: str) -> Callable[[FaultInjector], Faul
     return add_options
 
 
-def _run_and_report(what: str, file: Path | None, inject: Callable[[Path], Awaitable[RunResult]]) -> None:
+def _inject_faults_and_print_result(
+    what: str, file: Path | None, inject: Callable[[Path], Awaitable[RunResult]]
+) -> None:
     """Run `inject` in a new temporary folder, print the result, and exit with 1 if there was a violation.
 
     Raises click.Abort on SIGTERM.
@@ -318,7 +322,7 @@ def run_all(
     node       a chunk daemon is added, then one is drained and removed
     """
     options = RunOptions(seed=choose_seed(seed), clients=clients, interval_s=interval, say=print_message)
-    _run_and_report("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
+    _inject_faults_and_print_result("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
 
 
 @click.command()
@@ -332,7 +336,9 @@ def transfers(seed: int | None, file: Path | None, minutes: float, pauses: float
     with 1 on a violation.
     """
     options = RunOptions(seed=choose_seed(seed), clients=clients, say=print_message)
-    _run_and_report("transfers", file, lambda folder: combined.run_transfers(folder, minutes, pauses, **options))
+    _inject_faults_and_print_result(
+        "transfers", file, lambda folder: combined.run_money_transfers(folder, minutes, pauses, **options)
+    )
 
 
 @click.command("crash-states")
@@ -357,7 +363,7 @@ def crash_states(operations: int, subsets: int, seed: int | None, states: int | 
     """
     drawn = choose_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-crash-") as name:
-        recording = Recording(Path(name), operations)
+        recording = StraceRecording(Path(name), operations)
         recording.record_workload()
         report = check_crash_states(recording, subsets=subsets, seed=drawn, states_max=states, say=print_message)
     print_json(report)

@@ -76,7 +76,7 @@ def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: 
         raise click.UsageError(f"there is no mutant {error}") from error
     in_turn = (search.search_for_mutant(mutant, range(seeds)) for mutant in planted)
     findings = []
-    for finding in search.search_in_parallel(names, seeds, jobs) if jobs > 1 else in_turn:
+    for finding in search.search_for_mutants_in_parallel(names, seeds, jobs) if jobs > 1 else in_turn:
         findings.append(finding)
         if as_json:
             click.echo(msgspec.json.encode(finding))
@@ -140,7 +140,7 @@ def sim(
     until = time.monotonic() + 60 * minutes if minutes is not None else math.inf
     if jobs > 1:
         timed = [] if minutes is None else ["--minutes", str(minutes)]
-        tally = campaign.run_in_parallel(first, last, jobs, ["--seconds", str(seconds), *timed], print_message)
+        tally = campaign.run_seeds_in_parallel(first, last, jobs, ["--seconds", str(seconds), *timed], print_message)
     else:
         tally = campaign.run(range(first, last + 1), until=until, seconds=seconds, echo=print_message)
     if file is not None:
@@ -152,7 +152,7 @@ def sim(
 def _has_hash_randomization() -> bool:
     """Return whether hash randomization is enabled in this process.
 
-    If it is, a seed could produce a different history here than in the subprocesses of `run_in_parallel`.
+    If it is, a seed could produce a different history here than in the subprocesses of `run_seeds_in_parallel`.
     """
     return os.environ.get("PYTHONHASHSEED") != "0"
 
@@ -210,7 +210,7 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
     first, last = _parse_seed_range(seeds)
     if _has_hash_randomization():
         options = ["--operations", str(operations), *(["--trace"] if trace else [])]
-        tally = campaign.run_in_parallel(first, last, jobs, options, print_message, "chunks")
+        tally = campaign.run_seeds_in_parallel(first, last, jobs, options, print_message, "chunks")
     else:
 
         def simulate_one(seed: int, transcript: Transcript) -> Outcome:
@@ -233,7 +233,7 @@ def _make_simulation_command(
     def run(seeds: str, as_json: bool) -> None:
         first, last = _parse_seed_range(seeds)
         if _has_hash_randomization():
-            tally = campaign.run_in_parallel(first, last, 1, [], print_message, name)
+            tally = campaign.run_seeds_in_parallel(first, last, 1, [], print_message, name)
         else:
             tally = campaign.run(range(first, last + 1), simulator, echo=print_message)
         _print_results_and_exit(tally, as_json=as_json)

@@ -28,8 +28,13 @@ from cluster.identity import load_identity
 from cluster.idle import run_idle_tracker
 from cluster.local.hints import replace_disk_command
 from cluster.log import get_logger
-from cluster.outside_proxy import set_proxy
-from cluster.process import initialize_node, make_malloc_retain_freed_memory, notify_ready, use_single_malloc_arena
+from cluster.outside_proxy import apply_outbound_config
+from cluster.process import (
+    initialize_node,
+    make_malloc_retain_freed_memory,
+    notify_supervisor_ready,
+    use_single_malloc_arena,
+)
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.tasks import leaf_exceptions
 
@@ -47,7 +52,7 @@ def main() -> int:
     options = initialize_node("chunkd", parser)
     try:
         config = load(options.config)
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
         node = config.node_named(options.node)
         if not isinstance(node, ChunkdConfig):
             raise Refused("WrongRole", f"{options.node} is not a chunk daemon in {options.config}")
@@ -69,7 +74,7 @@ def _prepare_disk(node: ChunkdConfig, config: Config) -> None:
     Raises the same errors as `layout.format_disk`.
     """
     # Late import: it takes 20 ms, and a daemon does not need it.
-    from cluster.local.supervisor import RUN_NAME, request_start
+    from cluster.local.supervisor import RUN_NAME, request_node_start
 
     directory = config.path(node.directory)
     # The config file has a temporary name while the cluster is being created.
@@ -78,7 +83,7 @@ def _prepare_disk(node: ChunkdConfig, config: Config) -> None:
         return
     disk_id = prepare_replacement(config, node)
     _log.info("prepared", folder=str(directory), disk=disk_id, next=replace_disk_command(node.name, config.base))
-    request_start(Path(config.base, RUN_NAME), node.name)
+    request_node_start(Path(config.base, RUN_NAME), node.name)
 
 
 async def run(node: ChunkdConfig, config: Config) -> None:
@@ -90,7 +95,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async with trio.open_nursery() as nursery:
                 server = ChunkServer(store, node, config, me)
-                await trio.to_thread.run_sync(store.wait_loaded, CHUNK_LISTING_WAIT_S)
+                await trio.to_thread.run_sync(store.wait_until_chunks_listed, CHUNK_LISTING_WAIT_S)
                 listening = await nursery.start(server.run)
                 state, reason, total, free = store.state()
                 _log.info(
@@ -104,7 +109,7 @@ async def run(node: ChunkdConfig, config: Config) -> None:
                     bytes_total=total,
                     bytes_free=free,
                 )
-                notify_ready()
+                notify_supervisor_ready()
                 nursery.start_soon(run_idle_tracker, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)

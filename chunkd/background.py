@@ -18,7 +18,7 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.protocol.host_ceiling import Direction, host_bandwidth_limiter
 from chunkd.protocol.pieces import piece_buffer
-from chunkd.requests import check_disk_id, chunk_name, chunk_names, covered_range, decode_request
+from chunkd.requests import block_aligned_range, check_disk_id, chunk_name, chunk_names, decode_request
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
 from chunkd.store.writer import UnverifiedChunk
@@ -64,7 +64,7 @@ class BackgroundTransfers:
         body = decode_request(request, messages.CopyRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         name = chunk_name(request, body.chunk_id)
-        source = self._source_client(body.source, body.address)
+        source = self._client_for_source_daemon(body.source, body.address)
         async with self._budget.admit_transfer("in", request.deadline) as until:
             data, hashes = await source.fetch(name[1], deadline=until, trace_id=request.trace_id, space=name[0])
             await self._threads.run_background(self._write_chunk, name, data, hashes, body.seen, until=until)
@@ -75,16 +75,18 @@ class BackgroundTransfers:
         body = decode_request(request, messages.CopyManyRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         names = chunk_names(request, body.ids)
-        source = self._source_client(body.source, body.address)
+        source = self._client_for_source_daemon(body.source, body.address)
         async with self._budget.admit_transfer("in", request.deadline) as until:
-            found = await source.fetch_many(body.ids, deadline=until, space=request.space)
+            found = await source.fetch_chunk_batch(body.ids, deadline=until, space=request.space)
             pairs = zip(names, found, strict=True)
             chunks = [UnverifiedChunk(name, *one) for name, one in pairs if not isinstance(one, TrilithError)]
-            stored = iter(await self._put_many(chunks, body.seen, until))
+            stored = iter(await self._put_chunk_batch(chunks, body.seen, until))
         errors = [one if isinstance(one, TrilithError) else next(stored) for one in found]
         return _encode([None if error is None else error.to_wire() for error in errors])
 
-    async def _put_many(self, chunks: Sequence[UnverifiedChunk], seen: int, until: float) -> list[TrilithError | None]:
+    async def _put_chunk_batch(
+        self, chunks: Sequence[UnverifiedChunk], seen: int, until: float
+    ) -> list[TrilithError | None]:
         errors: list[TrilithError | None] = []
         per_turn = messages.BATCH_CHUNKS_MAX if self._store.packs.is_enabled else FILES_PER_TURN
         try:
@@ -114,7 +116,7 @@ class BackgroundTransfers:
         # Keep repair data from evicting client data from the page cache.
         self._store.put(name, data, hashes, seen, len(data) < PIECE_BYTES)
 
-    def _source_client(self, name: str, where: str) -> ChunkClient:
+    def _client_for_source_daemon(self, name: str, where: str) -> ChunkClient:
         """Return the client for another daemon, at the address `where`, or at the configured address if `where` is
         empty.
 
@@ -154,7 +156,7 @@ class BackgroundTransfers:
         After an error, the data read so far is returned, because it is still useful for decoding.
         """
         with closing(self._store.open_chunk(name)) as chunk:
-            start, stop = covered_range(body, chunk.length)
+            start, stop = block_aligned_range(body, chunk.length)
             response, data = messages.GetResponse(chunk.length, chunk.hashes), piece_buffer(stop - start)
             chunk.read_ahead(start, stop - start)
             for done in range(0, len(data), PIECE_BYTES):
@@ -174,14 +176,14 @@ class BackgroundTransfers:
             reading_until = partial_deadline(until, WAIT_SHARE)
             try:
                 for some in batched(names, READS_PER_TURN, strict=False):
-                    found += await self._threads.run_background(self._read_many, some, data, until=reading_until)
+                    found += await self._threads.run_background(self._read_chunk_batch, some, data, until=reading_until)
             except Unavailable as error:
                 found += [messages.BatchEntry(error=error.to_wire())] * (len(names) - len(found))
             size = sum(entry.length for entry in found)
             await self._wait_for_bandwidth(stream, "out", size, until)
             await stream.send_response(_encode(found), memoryview(data)[:size])
 
-    def _read_many(self, names: Sequence[ChunkName], data: bytearray) -> list[messages.BatchEntry]:
+    def _read_chunk_batch(self, names: Sequence[ChunkName], data: bytearray) -> list[messages.BatchEntry]:
         return [self._append_chunk(name, data) for name in names]
 
     def _append_chunk(self, name: ChunkName, data: bytearray) -> messages.BatchEntry:

@@ -44,7 +44,7 @@ class DiskBudget:
 
     def __init__(self) -> None:
         self._turns = trio.StrictFIFOLock()
-        self._transfers_max = memory_budget.scaled_count(4 * CHUNK_BYTES, TRANSFERS_MAX)
+        self._transfers_max = memory_budget.count_fitting_in_budget(4 * CHUNK_BYTES, TRANSFERS_MAX)
         self._transfers = {"in": trio.Semaphore(self._transfers_max), "out": trio.Semaphore(self._transfers_max)}
         self._turn_began = math.inf
         self._rest_until = self._yield_until = -math.inf
@@ -54,35 +54,35 @@ class DiskBudget:
         self._no_clients = trio.lowlevel.ParkingLot()
 
     @property
-    def has_transfers(self) -> bool:
+    def has_background_transfers(self) -> bool:
         """Whether background transfers are running."""
         return any(free.value < self._transfers_max for free in self._transfers.values())
 
     @contextmanager
     def client_waiting(self) -> Iterator[None]:
         """Record that a client is waiting for the disk for the duration of the `with` block."""
-        self.add_client()
+        self.add_waiting_client()
         try:
             yield
         finally:
-            self.remove_client()
+            self.remove_waiting_client()
 
     @property
-    def is_asleep(self) -> bool:
+    def is_drive_asleep(self) -> bool:
         """Whether the drive has been unused for so long that routine work should not wake it (`cluster.idle`)."""
-        return not self._clients and not self.has_transfers and may_drive_spin_down(self._used_at)
+        return not self._clients and not self.has_background_transfers and may_drive_spin_down(self._used_at)
 
-    def record_use(self) -> None:
+    def record_drive_use(self) -> None:
         """Record that the drive was just used, and is therefore awake."""
         self._used_at = trio.current_time()
 
-    def add_client(self) -> None:
+    def add_waiting_client(self) -> None:
         """Record that a client has started to wait for the disk."""
         if not self._clients:
             self._clients_since = trio.current_time()
         self._clients += 1
 
-    def remove_client(self) -> None:
+    def remove_waiting_client(self) -> None:
         """Record that a client has stopped waiting for the disk."""
         self._clients -= 1
         if not self._clients:
@@ -98,7 +98,7 @@ class DiskBudget:
         Raises Unavailable if the transfer cannot start in time (Overloaded) or the disk hangs (DiskStalled).
         """
         free, until = self._transfers[direction], partial_deadline(deadline, WAIT_SHARE)
-        self._check_not_stalled()
+        self._check_disk_not_stalled()
         if free.statistics().tasks_waiting >= WAITING_MAX:
             raise Unavailable(
                 "Overloaded",
@@ -150,6 +150,6 @@ class DiskBudget:
         """Return the total time since startup during which at least one client was waiting for the disk."""
         return self._clients_s + (trio.current_time() - self._clients_since if self._clients else 0.0)
 
-    def _check_not_stalled(self) -> None:
+    def _check_disk_not_stalled(self) -> None:
         if (took_s := trio.current_time() - self._turn_began) >= STALLED_S:
             raise Unavailable("DiskStalled", f"the disk is stalled: an I/O call has not returned for {took_s:.0f} s")

@@ -25,7 +25,7 @@ def prepare_first_disk(directory: Path, cluster_id: str, *, only_check: bool = F
             raise
         disk_id = secrets.token_hex(DISK_ID_BYTES)
         if only_check:
-            layout.require_empty(directory)
+            layout.require_empty_folder(directory)
         else:
             layout.format_disk(directory, cluster_id, disk_id)
         return disk_id

@@ -41,7 +41,7 @@ _log = get_logger("chunkd")
 type OnEnd = Callable[[TrilithError | None], None]
 
 
-class _Group:
+class _PutGroup:
     def __init__(self) -> None:
         self.chunks: list[UnverifiedChunk] = []
         self.size = 0
@@ -60,7 +60,7 @@ class PutGroups:
         self._store = store
         self._threads = threads
         self._guard = threading.Lock()  # protects `_group` and its contents; never held during disk access
-        self._group: _Group | None = None
+        self._group: _PutGroup | None = None
         self._uploads: dict[str, tuple[int, float]] = {}  # API process -> (upload count, expiry time)
 
     async def put(self, chunk: UnverifiedChunk, seen: int, peer: str, uploads: int) -> None:
@@ -81,7 +81,7 @@ class PutGroups:
         wanted = self._target_group_size(peer, uploads)
         with self._guard:
             if (group := self._group) is None:
-                group = _Group()
+                group = _PutGroup()
                 self._threads.start_write(partial(self._write_group, group), partial(_report_results, group))
                 self._group = group
             group.chunks.append(chunk)
@@ -103,7 +103,7 @@ class PutGroups:
             self._uploads.pop(peer, None)
         return min(PUTS_MAX, sum(count for count, _ in self._uploads.values()) // 3)
 
-    def _write_group(self, group: _Group) -> list[TrilithError | None]:
+    def _write_group(self, group: _PutGroup) -> list[TrilithError | None]:
         group.filling.acquire(timeout=WAIT_S)
         with self._guard:
             if self._group is group:
@@ -114,7 +114,7 @@ class PutGroups:
             group.chunks.clear()  # unmap shared memory in this thread, before the clients may reuse it
 
 
-def _report_results(group: _Group, result: Outcome[list[TrilithError | None]]) -> None:
+def _report_results(group: _PutGroup, result: Outcome[list[TrilithError | None]]) -> None:
     try:
         errors = result.unwrap()
     except Exception as failure:  # noqa: BLE001 - the failing requests end here

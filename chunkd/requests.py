@@ -41,7 +41,7 @@ def check_disk_id(node: ChunkdConfig, store: Store, expected: bytes | None) -> N
         )
 
 
-def covered_range(body: GetRequest, chunk_length: int) -> tuple[int, int]:
+def block_aligned_range(body: GetRequest, chunk_length: int) -> tuple[int, int]:
     """Return the (start, stop) of the requested range, extended to block boundaries.
 
     Raises Refused (BadRange) if the range is empty or extends beyond the chunk.

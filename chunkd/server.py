@@ -27,14 +27,14 @@ from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, parse_address
 from cluster.errors import Refused
 from cluster.identity import NodeIdentity
-from cluster.idle import IDLE_CHECK_INTERVAL_S, TICK_S, is_idle, sleep_until_poll, sleep_while_idle
+from cluster.idle import IDLE_CHECK_INTERVAL_S, TICK_S, is_idle, sleep_until_next_poll, sleep_while_idle
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import report_host_keys
 from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import search_logs_as_json
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Reply, Request, Service
-from cluster.tracing.spans import open_exporter, with_tracing
+from cluster.tracing.spans import open_exporter, wrap_service_with_tracing
 
 DISK_CHECK_INTERVAL_S = 1.0
 """How often the daemon checks that its disk is still mounted and writable."""
@@ -109,7 +109,7 @@ class ChunkServer:
             Method.LOGS: lambda request: search_logs_as_json(self._config, request.body),
             Method.PUT_SMALL: self._transfers.put_small,
         }
-        service = with_tracing(
+        service = wrap_service_with_tracing(
             Service(
                 "chunkd",
                 handlers={
@@ -187,11 +187,11 @@ class ChunkServer:
         body = decode_request(request, messages.DeleteRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         names = chunk_names(request, body.ids)
-        self._verifier.record_deleted(names)
-        self._store.seen.record_horizon(space_of(request), body.horizon)
+        self._verifier.record_deleted_replicas(names)
+        self._store.seen.record_gc_horizon(space_of(request), body.horizon)
         deleted = await self._threads.write(self._store.delete, names, body.horizon)
         if any(deleted):
-            self._threads.budget.record_use()
+            self._threads.budget.record_drive_use()
             self._upkeep.wake_compaction()
         return _encode_results(deleted)
 
@@ -222,7 +222,7 @@ class ChunkServer:
         else:
             verdict = await self._threads.write(self._store.verify_and_quarantine, name)
         if verdict == "missing":
-            self._store.record_missing(name)
+            self._store.record_missing_chunk(name)
         if verdict != "good":
             _log.warning(
                 "replica_reported", chunk=name[1].hex(), space=name[0], verdict=verdict, peer=request.peer.name
@@ -237,7 +237,7 @@ class ChunkServer:
     async def _handle_read_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.VerifyRequest)
         check_disk_id(self._node, self._store, body.disk_id)
-        self._verifier.queue_after_read(chunk_names(request, body.ids))
+        self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids))
         return b""
 
     async def _handle_under_replicated_report(self, request: Request) -> bytes:
@@ -326,10 +326,10 @@ class ChunkServer:
                 capacity=capacity.bytes_max,
                 pollers=pollers,
                 verifier=self._verifier.status(),
-                packs=store.compaction.usage(is_nearly_full=self._config.limits.is_nearly_full(total, free)),
+                packs=store.compaction.usage(is_nearly_full=self._config.limits.is_disk_nearly_full(total, free)),
                 loading=loading,
                 is_traced=self._relay.has_messages(messages.TRACE_TOPIC, trio.current_time()),
-                drive_s=store.syncs.typical().drive_s,
+                drive_s=store.syncs.typical_durations().drive_s,
                 folder=b"" if state == "failed" else store.cached_folder,
             )
         )
@@ -364,7 +364,7 @@ class ChunkServer:
 
         def check_still_mounted() -> bool:
             nonlocal has_changed
-            if self._store.is_gone():
+            if self._store.is_disk_gone():
                 return False
             self._store.check_mount()
             has_changed = self._under_replicated_flag.has_folder_changed()
@@ -377,8 +377,8 @@ class ChunkServer:
                 self._under_replicated_flag.record_change(of_folder=True)
             if self._space is not None:
                 _, _, total, free, _ = self._space[1]
-                self._upkeep.record_space_state(is_nearly_full=self._limits.is_nearly_full(total, free))
-            await sleep_until_poll(
+                self._upkeep.record_free_space_state(is_nearly_full=self._limits.is_disk_nearly_full(total, free))
+            await sleep_until_next_poll(
                 DISK_CHECK_INTERVAL_S,
                 ticks=1 if time.monotonic() < self._threads.write_began_at + IDLE_CHECK_INTERVAL_S else 2,
             )

@@ -46,14 +46,14 @@ class StoreThreads:
         return time.monotonic() - self.client_writes[0] if self.client_writes else 0.0
 
     @property
-    def can_write(self) -> bool:
+    def has_free_write_thread(self) -> bool:
         """Whether a write thread is free, so that a write would start immediately."""
         return self._writes.value > 0
 
     @property
-    def stalled_s(self) -> float:
+    def write_stall_duration_s(self) -> float:
         """How long all write threads have been occupied by the same writes, as happens on a frozen file system."""
-        return 0.0 if self.can_write else time.monotonic() - self.write_began_at
+        return 0.0 if self.has_free_write_thread else time.monotonic() - self.write_began_at
 
     def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
         return _in_thread(self._reads, call, *arguments)
@@ -66,7 +66,7 @@ class StoreThreads:
             self.write_began_at = time.monotonic()
             return call(*arguments)
 
-        if self.can_write:
+        if self.has_free_write_thread:
             self.write_began_at = time.monotonic()
         return _in_thread(self._writes, begin)
 
@@ -80,17 +80,17 @@ class StoreThreads:
         def on_thread_done(result: Outcome[T]) -> None:
             self._writes.release()
             self.client_writes.remove(began)
-            self.budget.remove_client()
+            self.budget.remove_waiting_client()
             on_outcome(result)
 
-        if not self.can_write:
+        if not self.has_free_write_thread:
             raise trio.WouldBlock
         token = trio.lowlevel.current_trio_token()
         trio.lowlevel.start_thread_soon(call, lambda result: token.run_sync_soon(on_thread_done, result))
         self._writes.acquire_nowait()
         self.write_began_at = began = time.monotonic()
         self.client_writes.append(began)
-        self.budget.add_client()
+        self.budget.add_waiting_client()
 
     async def run_background[*A, T](self, call: Callable[[*A], T], *arguments: *A, until: float = math.inf) -> T:
         """Run background work in a thread, within one time slice of the disk's budget. Raises the errors of
@@ -106,8 +106,8 @@ class ClientThreads:
         self._threads = threads
 
     @property
-    def can_write(self) -> bool:
-        return self._threads.can_write
+    def has_free_write_thread(self) -> bool:
+        return self._threads.has_free_write_thread
 
     async def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> T:
         with self._threads.budget.client_waiting():

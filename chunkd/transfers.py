@@ -19,7 +19,7 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.pieces import piece_buffer
 from chunkd.put_groups import PutGroups
-from chunkd.requests import check_disk_id, chunk_name, covered_range, decode_request
+from chunkd.requests import block_aligned_range, check_disk_id, chunk_name, decode_request
 from chunkd.store.reader import FileChunk, OpenChunk
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
@@ -63,12 +63,14 @@ class Transfers:
         self._background = background
         self._transfer_ended = trio.Event()
         self._draining = False
-        self._large_bytes = memory_budget.scaled_count(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
-        self._large_left = memory_budget.scaled_count(4 * self._large_bytes, 2 * self._limits.transfers_max)
+        self._large_bytes = memory_budget.count_fitting_in_budget(16 * MIB, messages.PUT_PIECE_BYTES // MIB) * MIB
+        self._large_left = memory_budget.count_fitting_in_budget(4 * self._large_bytes, 2 * self._limits.transfers_max)
         self._buffers: list[memoryview] = []
         # Limit the mapped shared memory: a stalled disk keeps it mapped even after the client has given up and
         # allocated a replacement.
-        self._mappable_bytes = memory_budget.scaled_bytes(1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES)
+        self._mappable_bytes = memory_budget.bytes_for_budget_share(
+            1 / 2, self._limits.transfers_max * CHUNK_BYTES, CHUNK_BYTES
+        )
 
     async def drain(self) -> None:
         """Refuse new transfers, and wait a limited time for the running transfers to finish."""
@@ -113,7 +115,7 @@ class Transfers:
     def put_small_nowait(self, request: Request, reply: Reply) -> None:
         """Handle PUT_SMALL by adding the chunk to a group of puts. Raises WouldBlock if no thread is free."""
         name, body = self._decode_small_put(request)
-        self._check_admission()
+        self._check_transfer_admission()
         on_end = partial(self._finish_put_and_reply, reply, 0)
         self._small.put_nowait(
             UnverifiedChunk(name, body.data, body.hashes), body.seen, request.peer.name, body.uploads, on_end
@@ -128,14 +130,14 @@ class Transfers:
         body = decode_request(request, messages.SharedPutRequest)
         check_disk_id(self._node, self._store, body.disk_id)
         name, size = chunk_name(request, body.chunk_id), body.length
-        self._check_admission()
+        self._check_transfer_admission()
         if not 0 < size <= CHUNK_BYTES or (body.data and size % BLOCK_BYTES):
             raise Refused(
                 "BadMemory",
                 f"invalid shared memory size of {size} bytes: it must be a valid chunk size, "
                 "and a multiple of the block size if more data follows",
             )
-        if request.file is None or size > self._mappable_bytes or not self._threads.can_write:
+        if request.file is None or size > self._mappable_bytes or not self._threads.has_free_write_thread:
             raise Unavailable(
                 FILE_NOT_TAKEN, "the daemon cannot accept a chunk in shared memory now; send the bytes instead"
             )
@@ -213,7 +215,7 @@ class Transfers:
             await self._background.get(request, stream, body)
             return
         with self._counting_transfer(is_get=True), closing(await self._open_chunk(request, body)) as chunk:
-            start, stop = covered_range(body, chunk.length)
+            start, stop = block_aligned_range(body, chunk.length)
             hashes = chunk.hashes if body.with_hashes else b""
             if not (isinstance(chunk, FileChunk) and body.as_file and stream.passes_files):
                 await self._send_range(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
@@ -225,11 +227,11 @@ class Transfers:
         """Handle GET_SMALL without blocking if the chunk is packed and in the page cache. Raises WouldBlock for any
         other chunk."""
         body = decode_request(request, messages.GetRequest)
-        self._check_admission(is_get=True)
+        self._check_transfer_admission(is_get=True)
         chunk = self._store.packs.open_nowait(chunk_name(request, body.chunk_id))
         if chunk is None:
             raise trio.WouldBlock
-        start, stop = covered_range(body, chunk.length)
+        start, stop = block_aligned_range(body, chunk.length)
         hashes = chunk.hashes if body.with_hashes else b""
         reply.ok(_encode(messages.SmallGetResponse(chunk.length, hashes, chunk.data[start:stop], chunk.location)))
 
@@ -241,7 +243,7 @@ class Transfers:
             closing(await self._open_chunk(request, body)) as chunk,
             self._borrow_buffer() as buffer,
         ):
-            start, stop = covered_range(body, chunk.length)
+            start, stop = block_aligned_range(body, chunk.length)
             _check_call_size(stop - start)
             view = buffer[: stop - start]
             if not chunk.read_nowait(view, start):
@@ -276,7 +278,7 @@ class Transfers:
     def _counting_transfer(self, *, is_get: bool = False) -> Iterator[None]:
         """Count a transfer as running for the duration of the `with` block. Raises Unavailable (Overloaded,
         ShuttingDown) if it cannot be admitted."""
-        self._check_admission(is_get=is_get)
+        self._check_transfer_admission(is_get=is_get)
         self.count += 1
         self._gets += is_get
         try:
@@ -285,10 +287,10 @@ class Transfers:
             self._gets -= is_get
             self._record_transfer_finished()
 
-    def _check_admission(self, *, is_get: bool = False) -> None:
+    def _check_transfer_admission(self, *, is_get: bool = False) -> None:
         if self._draining:
             raise Unavailable("ShuttingDown", "the daemon is shutting down")
-        if not is_get and self._all_threads.stalled_s > self._config.timings.transfer_idle_s / 2:
+        if not is_get and self._all_threads.write_stall_duration_s > self._config.timings.transfer_idle_s / 2:
             # Refuse the put: while waiting, it would occupy one of the connections that its API process needs for gets.
             raise Unavailable("Overloaded", "the disk is stalled: its writes are not completing", retry_after_s=1.0)
         if self.count >= self._limits.transfers_max and not (is_get and self._gets < self._limits.transfers_max // 2):

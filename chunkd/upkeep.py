@@ -53,10 +53,14 @@ class StoreMaintenance:
                 await self._became_low.wait()
             self._became_low = trio.Event()
             self._close_sources()
-            if self._is_nearly_full or self._store.packs.is_save_due or not self._threads.budget.is_asleep:
+            if (
+                self._is_nearly_full
+                or self._store.packs.is_pack_table_save_due
+                or not self._threads.budget.is_drive_asleep
+            ):
                 return
 
-    def record_space_state(self, *, is_nearly_full: bool) -> None:
+    def record_free_space_state(self, *, is_nearly_full: bool) -> None:
         """Record whether the disk is nearly full, and start maintenance immediately when it becomes so.
 
         This is urgent because the disk does not report `full` while its trash has files.

@@ -76,7 +76,7 @@ class Verifier:
         self._counts.waiting = len(self._waiting)
         if self.scrub is not None:
             self._counts.scrub_per_s = self.scrub.pace.measured_rate_per_s
-            self._counts.scrub_late_s = max(0, int(self.scrub.pace.late_s))
+            self._counts.scrub_late_s = max(0, int(self.scrub.pace.seconds_behind_schedule))
         return self._counts
 
     async def verify(self, names: Sequence[ChunkName]) -> list[Verdict]:
@@ -84,7 +84,7 @@ class Verifier:
         for at least one. Raises Unavailable."""
         return (await self._threads.run_background(self._verify_for_one_time_slice, names))[0]
 
-    def queue_after_read(self, names: Iterable[ChunkName]) -> None:
+    def queue_recently_read_chunks(self, names: Iterable[ChunkName]) -> None:
         """Queue for verification the chunks that clients have read, from any disk, unless they were verified
         recently."""
         old = trio.current_time() - REVERIFY_AFTER_S
@@ -100,7 +100,7 @@ class Verifier:
             self._waiting.add(name)
             self._queued.set()
 
-    def record_deleted(self, names: Iterable[ChunkName]) -> None:
+    def record_deleted_replicas(self, names: Iterable[ChunkName]) -> None:
         """Record that these replicas are being deleted, so that they are not reported as missing."""
         self._waiting.difference_update(names)
 
@@ -111,11 +111,11 @@ class Verifier:
             await trio.sleep(wait_s)
             # `wait_s` is 0 while the scrub is catching up with its schedule, and the scrub is not postponed during that
             # time.
-            if wait_s and self._threads.budget.is_asleep and scrub.postpone():
+            if wait_s and self._threads.budget.is_drive_asleep and scrub.postpone():
                 wait_s = min(STEP_WAIT_S_MAX, self._scrub_s / 100)
                 continue
             try:
-                wait_s = await self._threads.run_background(scrub.step, self._threads.budget.has_transfers)
+                wait_s = await self._threads.run_background(scrub.step, self._threads.budget.has_background_transfers)
             except Unavailable as error:
                 _log.warning("scrub_interrupted", reason=error.message)
                 wait_s = STEP_WAIT_S_MAX
@@ -140,12 +140,12 @@ class Verifier:
             self._queued = trio.Event()
             while self._queue:
                 try:
-                    await trio.sleep(PAUSE_FACTOR * await self._verify_queued())
+                    await trio.sleep(PAUSE_FACTOR * await self._verify_queued_replicas())
                 except Unavailable as error:
                     _log.warning("verification_interrupted", reason=error.message)
                     await trio.sleep(STEP_WAIT_S_MAX)
 
-    async def _verify_queued(self) -> float:
+    async def _verify_queued_replicas(self) -> float:
         """Verify queued replicas for one time slice, and return its duration. Raises Unavailable."""
         names = [*islice(self._queue, BATCH)]
         verdicts, took_s = await self._threads.run_background(self._verify_for_one_time_slice, names)
@@ -155,7 +155,7 @@ class Verifier:
             if verdict != "missing":
                 self._verified_at[name] = trio.current_time()
             elif name in self._waiting:
-                self._store.record_missing(name)
+                self._store.record_missing_chunk(name)
             self._waiting.discard(name)
         return took_s
 

@@ -10,7 +10,7 @@ class Backoff:
     first_s: float
     longest_s: float
 
-    def delay_after(self, failures: int) -> float:
+    def delay_after_failures(self, failures: int) -> float:
         """Return the delay in seconds after `failures` consecutive failures, or 0 if there were none."""
         doublings = min(failures - 1, 64)  # capped, because a float overflows after 1,023 doublings
         return min(self.first_s * 2.0**doublings, self.longest_s) if failures else 0.0

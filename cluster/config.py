@@ -25,7 +25,7 @@ from cluster.limits import RENAMED_SETTINGS, UNIX_PATH_BYTES_MAX, Limits, Timing
 from cluster.oidc import JWKS_URL, OidcConfig, why_oidc_invalid
 from cluster.outside_proxy import OutboundConfig
 from cluster.text import decode_text, parse_seconds, parse_size
-from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, persistent_folder_of
+from cluster.work_folder import HOME_LINK, RUN_NAME, is_work_folder, persistent_cluster_folder
 
 FORMAT = 1
 """The format version of `cluster.toml`. Files with another version are refused."""
@@ -340,10 +340,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def home(self) -> str:
         """The persistent cluster folder, for messages and large files. Differs from `base` if the host runs from a
         temporary work folder."""
-        return persistent_folder_of(self.base)
+        return persistent_cluster_folder(self.base)
 
     @property
-    def is_taking_over(self) -> bool:
+    def is_minio_takeover_unfinished(self) -> bool:
         """Whether the import of MinIO's data from the server's folders (a takeover) has started but is not complete."""
         return bool(self.takeover and not self.takeover.finished)
 
@@ -357,7 +357,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return Path(self.home, self.run, f"{name}.log")
 
     @property
-    def first_incarnations(self) -> dict[int, str]:
+    def founding_member_incarnations(self) -> dict[int, str]:
         """The unique ids (incarnations) of the members that the cluster was created with, by position in the quorum
         (slot)."""
         return dict(enumerate(self.founders, 1)) or {member.slot: member.incarnation for member in self.member}
@@ -369,7 +369,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return bool(self.ldap.bind_password or self.alerts.webhook) or any(each.client_secret for each in self.oidc)
 
     @property
-    def sign_in_warning(self) -> str:
+    def insecure_sign_in_warning(self) -> str:
         """A warning if OIDC or LDAP sign-in is configured without verified TLS, or the empty string otherwise."""
         if any(each.discovery_url and not JWKS_URL.fullmatch(each.discovery_url) for each in self.oidc):
             return (
@@ -471,7 +471,7 @@ def parse_toml(content: bytes, file: Path) -> dict[str, Any]:
 
 def validate_config(raw: dict[str, Any], file: Path) -> Config:
     """Convert the values read from `file` to a validated configuration. Raises Refused (BadConfig) if invalid."""
-    reason = _rename_old_keys(raw) or find_unknown_key(raw, Config, "") or _convert_units(raw)
+    reason = _rename_old_setting_keys(raw) or find_unknown_key(raw, Config, "") or _convert_units_to_numbers(raw)
     try:
         config = msgspec.convert(raw, Config)
     except msgspec.ValidationError as error:
@@ -607,7 +607,7 @@ def _is_http_url(text: str) -> bool:
     return text.startswith(("http://", "https://")) and has_address and is_encoded
 
 
-def _rename_old_keys(raw: dict[str, Any]) -> str | None:
+def _rename_old_setting_keys(raw: dict[str, Any]) -> str | None:
     """Replace the old names of renamed keys in `raw`. Return an error message if a key appears under both names."""
     for section, names in RENAMED_SETTINGS.items():
         given = raw.get(section)
@@ -621,7 +621,7 @@ def _rename_old_keys(raw: dict[str, Any]) -> str | None:
     return None
 
 
-def _convert_units(raw: dict[str, Any]) -> str | None:
+def _convert_units_to_numbers(raw: dict[str, Any]) -> str | None:
     """Convert the sizes and durations with units in `raw` to numbers.
 
     The name of a key determines whether it is a size or a duration. Returns an error message if a value cannot be
@@ -692,7 +692,7 @@ def dump_raw_config(values: dict[str, Any]) -> str:
     tables: list[str] = []
     for name, value in values.items():
         if sections := toml_tables_of(value):
-            tables += [dump_section(name, one, is_repeated=one is not value) for one in sections if one]
+            tables += [dump_toml_section(name, one, is_repeated=one is not value) for one in sections if one]
         # Omit the keys `coded` and `compress` while they are empty or off, because earlier releases refuse them.
         elif value not in ((), []) and (value or name not in ("coded", "compress")):
             lines.append(f"{name} = {toml_value(value)}")
@@ -704,7 +704,7 @@ def toml_tables_of(value: Any) -> list[dict[str, Any]]:
     return [one for one in (value if isinstance(value, list | tuple) else [value]) if isinstance(one, dict)]
 
 
-def dump_section(name: str, values: dict[str, Any], *, is_repeated: bool) -> str:
+def dump_toml_section(name: str, values: dict[str, Any], *, is_repeated: bool) -> str:
     """Return one section as TOML, with the header `[[name]]` if `is_repeated` and `[name]` otherwise."""
     header = f"[[{name}]]\n" if is_repeated else f"[{name}]\n"
     return header + "".join(f"{key} = {toml_value(value)}\n" for key, value in values.items())

@@ -204,7 +204,7 @@ class Disk:
 
     # Hints to the kernel
 
-    def bypass_cache(self, fd: int, bypass: bool) -> None:
+    def set_direct_io(self, fd: int, bypass: bool) -> None:
         """Turn direct I/O on or off for subsequent writes, which then bypass the page cache. See O_DIRECT in open(2).
 
         Fails with EINVAL if the file system does not support direct writes. A direct write fails with EINVAL too if its
@@ -285,7 +285,7 @@ def sync_file(file: IO[bytes] | int) -> None:
     os.fsync(file)
 
 
-def sync_and_uncache(file: Path) -> None:
+def sync_file_and_drop_cache(file: Path) -> None:
     """Sync a file and drop it from the page cache, so that later reads return only durable data.
 
     The cache is dropped even if the sync raises OSError. A killed writer leaves its last write in the page cache, and a

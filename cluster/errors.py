@@ -129,7 +129,7 @@ def translate_refusal(code: str, new_code: str, message: str = "") -> Iterator[N
         raise Refused(new_code, message or error.message) from error
 
 
-def from_wire(wire: WireError) -> TrilithError:
+def error_from_wire(wire: WireError) -> TrilithError:
     """Return the exception that a received error frame represents."""
     kind = _KINDS[wire.kind]
     return kind(wire.code, wire.message, retry_after_s=wire.retry_after_s, limit=wire.limit, detail=wire.detail)

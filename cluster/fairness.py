@@ -57,7 +57,7 @@ class FairQueue[T]:
         if items:
             self.callers[caller] = items
 
-    def next_to_serve(self) -> tuple[str, T]:
+    def next_item_to_serve(self) -> tuple[str, T]:
         """Return the caller that holds the least, and that caller's oldest item. The queue must not be empty."""
         caller = next((one for one in self.callers if one not in self._held), None)
         if caller is None:
@@ -84,7 +84,7 @@ class FairSemaphore:
         """Acquire a slot without waiting, and return whether that succeeded. `most` overrides the total for this
         call."""
         most = self.most() if most is None else most
-        if caller in self.waiting.callers or (2 * self.taken >= most and not self._may_acquire(caller, most)):
+        if caller in self.waiting.callers or (2 * self.taken >= most and not self._may_acquire_slot(caller, most)):
             return False
         self.held[caller] = self.held.get(caller, 0) + 1
         self.taken += 1
@@ -99,11 +99,11 @@ class FairSemaphore:
         wait_s = deadline - began
         self.waiting.add(caller, granted)
         try:
-            self._grant_to_waiters()
+            self._grant_slots_to_waiters()
             while not granted.is_set() and (now := trio.current_time()) < deadline:
                 with trio.move_on_at(min(deadline, now + _RECHECK_S)):
                     await granted.wait()
-                self._grant_to_waiters()
+                self._grant_slots_to_waiters()
                 if follows_queue:
                     deadline = max(deadline, min(self._served_at + wait_s, began + QUEUE_WAIT_S_MAX))
         except BaseException:
@@ -121,16 +121,16 @@ class FairSemaphore:
         if left := self.held.pop(caller) - 1:
             self.held[caller] = left
         if self.waiting.length:
-            self._grant_to_waiters()
+            self._grant_slots_to_waiters()
 
-    def _may_acquire(self, caller: str, most: int) -> bool:
+    def _may_acquire_slot(self, caller: str, most: int) -> bool:
         busy = max(0, self.taken - self._idle())
         return is_within_fair_share(caller, min(busy, self.held.get(caller, 0)), most - busy)
 
-    def _grant_to_waiters(self) -> None:
+    def _grant_slots_to_waiters(self) -> None:
         while self.waiting.length:
-            caller, granted = self.waiting.next_to_serve()
-            if not self._may_acquire(caller, self.most()):
+            caller, granted = self.waiting.next_item_to_serve()
+            if not self._may_acquire_slot(caller, self.most()):
                 return
             self.waiting.remove(caller, granted)
             self.held[caller] = self.held.get(caller, 0) + 1

@@ -160,7 +160,7 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 
     Raises Refused (BadKeys) if a file is missing or invalid.
     """
-    if not uses_tcp(config):
+    if not any_node_uses_tcp(config):
         found = NodeIdentity(
             config.cluster_id, name, files=TlsKeyFileWatcher(config.path(config.identity.tls), name, seen=False)
         )
@@ -173,15 +173,17 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 def operator_identity(config: Config) -> NodeIdentity:
     """Return the identity for a command that an operator runs on a host of the cluster.
 
-    With TCP, the command borrows the identity of the node that `choose_operator_node` selects. Raises Refused (BadKeys)
-    if this host has no usable node keys.
+    With TCP, the command borrows the identity of the node that `choose_node_identity_to_borrow` selects. Raises Refused
+    (BadKeys) if this host has no usable node keys.
     """
-    if not uses_tcp(config):
+    if not any_node_uses_tcp(config):
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
-    return load_tls_identity(config.path(config.identity.tls), config.cluster_id, choose_operator_node(config))
+    return load_tls_identity(
+        config.path(config.identity.tls), config.cluster_id, choose_node_identity_to_borrow(config)
+    )
 
 
-def choose_operator_node(config: Config) -> str:
+def choose_node_identity_to_borrow(config: Config) -> str:
     """Return the name of a node whose keys are on this host, for an operator's command to use.
 
     Members and stewards are preferred, because some RPC methods accept only them. Chunk daemons come last, because most
@@ -198,7 +200,7 @@ def choose_operator_node(config: Config) -> str:
     raise Refused("BadKeys", f"{folder} contains no node keys; run this command on a host of the cluster")
 
 
-def uses_tcp(config: Config) -> bool:
+def any_node_uses_tcp(config: Config) -> bool:
     """Return whether any node uses TCP, in which case all nodes have TLS keys."""
     texts = [text for member in config.member for text in (member.listen, member.dial or member.listen)]
     texts += [text for node in config.chunkd for text in (node.listen, node.dial or node.listen)]
@@ -370,7 +372,7 @@ def random_credentials() -> Credentials:
     return Credentials(access, "".join(secrets.choice(_SECRET_ALPHABET) for _ in range(40)))
 
 
-def make_credentials(path: Path) -> Credentials:
+def make_root_key_file(path: Path) -> Credentials:
     """Generate a random root key and write it to a new file. Raises Refused (CredentialsExist) if the file exists."""
     if path.exists():
         raise Refused("CredentialsExist", f"{path} already exists")
@@ -440,7 +442,7 @@ def read_token(path: Path) -> str:
     return token
 
 
-def make_token(path: Path) -> None:
+def make_token_file(path: Path) -> None:
     """Generate a random token and write it to a file."""
     write_file(path, secrets.token_hex(TOKEN_LENGTH_MIN).encode() + b"\n", 0o600)
 

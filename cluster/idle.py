@@ -25,7 +25,7 @@ import trio
 from trio.lowlevel import ParkingLot
 
 from cluster.config import FILE_NAME, Config
-from cluster.process import release_memory, set_database_pages_locked
+from cluster.process import release_freed_memory, set_database_pages_locked
 
 TICK_S = 2
 """How often an idle process wakes up. It must be below the 3 s after which a silent chunk daemon is suspect."""
@@ -74,7 +74,7 @@ def is_idle() -> bool:
     return _process.is_idle
 
 
-def is_asleep() -> bool:
+def is_avoiding_drive_access() -> bool:
     """Return whether this process is asleep, and so avoids accessing the data drives. Thread-safe."""
     return _process.is_asleep
 
@@ -85,12 +85,12 @@ def may_drive_spin_down(used_at: float) -> bool:
 
 
 async def wait_until_drives_in_use() -> None:
-    """Wait until this process may use the data drives again, that is, until `is_asleep` is False."""
+    """Wait until this process may use the data drives again, that is, until `is_avoiding_drive_access` is False."""
     while _process.is_asleep:
         await _process.dozing.park()
 
 
-def idle_since() -> float:
+def process_idle_since() -> float:
     """Return the time of the last activity if the process is idle, and infinity otherwise."""
     return _process.active_at if _process.is_idle else math.inf
 
@@ -112,20 +112,20 @@ def record_drive_use() -> None:
     _process.used_at, _process.is_asleep = math.inf, False  # `run_idle_tracker` replaces inf with the current time
 
 
-def tick_number() -> int:
+def wall_clock_tick_number() -> int:
     """Return the number of the current `TICK_S` interval of the wall clock, which is the same in all processes whose
     clocks agree."""
     return int(time.time() / TICK_S + 0.1)
 
 
-async def sleep_until_poll(seconds: float, *, ticks: int = 1) -> None:
+async def sleep_until_next_poll(seconds: float, *, ticks: int = 1) -> None:
     """Sleep between the polls of a task that must keep running while the process is idle.
 
     An idle process wakes up at numbered ticks, every `TICK_S` seconds. There, a short sleep lasts until the next tick
     whose number is a multiple of `ticks`.
     """
     if _process.is_idle and seconds <= TICK_S:
-        for _ in range(ticks - tick_number() % ticks):
+        for _ in range(ticks - wall_clock_tick_number() % ticks):
             if _process.is_idle:
                 await _process.ticking.park()
     else:
@@ -178,7 +178,7 @@ async def run_idle_tracker(config: Config) -> None:
             if keeps_pages != _process.is_asleep:
                 set_database_pages_locked(keeps_pages := _process.is_asleep)
             if _process.is_idle and not was_idle:
-                release_memory()
+                release_freed_memory()
             _process.ticking.unpark_all()
             if now >= doze_at:
                 doze_at = now + IDLE_CHECK_INTERVAL_S - (time.time() + 0.5) % IDLE_CHECK_INTERVAL_S

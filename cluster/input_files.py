@@ -63,7 +63,7 @@ def read_secret(file: str | Path) -> str:
     return secret
 
 
-def read_required[T: (str, bytes)](read: Callable[[str], T], file: str, what: str) -> T:
+def read_nonempty_file[T: (str, bytes)](read: Callable[[str], T], file: str, what: str) -> T:
     """Read a file with `read_text` or `read_bytes`. Raises Refused (EmptyFile) if it has only white space."""
     content = read(file)
     if not content.strip():

@@ -49,17 +49,18 @@ class _ImportGuard:
 
 
 def is_version_replaced() -> bool:
-    """Return whether another version was installed since this process started. Always False without `guard_imports`."""
-    return any(one.is_version_replaced() for one in _installed_guards())
+    """Return whether another version was installed since this process started. Always False without
+    `install_import_version_guard`."""
+    return any(one.is_version_replaced() for one in _installed_import_guards())
 
 
 def record_package_install_times() -> None:
     """Record the installation times of all imported packages in the import guard. Call it before forking."""
-    for one in _installed_guards():
+    for one in _installed_import_guards():
         one.record_package_install_times()
 
 
-def _installed_guards() -> list[_ImportGuard]:
+def _installed_import_guards() -> list[_ImportGuard]:
     return [one for one in sys.meta_path if isinstance(one, _ImportGuard)]
 
 
@@ -72,7 +73,7 @@ def _package_mtime(package: str) -> int | None:
         return -1 if isinstance(error, FileNotFoundError) else None
 
 
-def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
+def install_import_version_guard(restart: Callable[[], NoReturn] | None) -> None:
     """Install a hook that calls `restart`, in the importing thread, instead of any import that would mix versions.
 
     Passing None removes the hook.
@@ -81,7 +82,7 @@ def guard_imports(restart: Callable[[], NoReturn] | None) -> None:
         sys.meta_path[:] = [one for one in sys.meta_path if not isinstance(one, _ImportGuard)]
     # Reuse the import guard inherited through fork, because a new guard would scan all modules, which would copy memory
     # pages shared with the parent.
-    elif inherited := _installed_guards():
+    elif inherited := _installed_import_guards():
         inherited[0].restart = restart
     else:
         sys.meta_path.insert(0, _ImportGuard(restart))
@@ -99,7 +100,7 @@ def restart_on_version_change() -> Iterator[None]:
         raise VersionReplaced(VERSION_REPLACED_MESSAGE)
 
     variables = {**os.environ}
-    guard_imports(refuse)
+    install_import_version_guard(refuse)
     try:
         yield
     except* VersionReplaced:
@@ -108,7 +109,7 @@ def restart_on_version_change() -> Iterator[None]:
         os.environ.update(variables)
         reexec_process()
     finally:
-        guard_imports(None)
+        install_import_version_guard(None)
 
 
 def reexec_process() -> NoReturn:

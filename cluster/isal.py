@@ -25,7 +25,7 @@ def load_isal() -> "ctypes.CDLL | None":
     return library
 
 
-def address_of(view: memoryview) -> int:
+def buffer_memory_address(view: memoryview) -> int:
     """Return the memory address of a writable buffer. It is valid as long as the view exists."""
     return ctypes.addressof(ctypes.c_char.from_buffer(view))
 
@@ -33,5 +33,5 @@ def address_of(view: memoryview) -> int:
 def crc32(data: Buffer, value: int) -> int:
     """Compute a CRC32 like `zlib.crc32`, but several times faster for upload buffers (measured). Releases the GIL."""
     if isinstance(data, memoryview) and len(data) > BLOCK_BYTES and not data.readonly and (library := load_isal()):
-        return int(library.crc32_gzip_refl(value, address_of(data), data.nbytes))
+        return int(library.crc32_gzip_refl(value, buffer_memory_address(data), data.nbytes))
     return zlib.crc32(data, value)

@@ -40,7 +40,7 @@ class LdapConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_onl
         found = re.search(_COMPARISON, self.user_filter)
         return found[1] if found else ""
 
-    def extract_login(self, value: str) -> str:
+    def extract_login_name(self, value: str) -> str:
         """Return the login name in a value of `name_attribute`.
 
         Removes the text that the filter adds around the name, such as the domain in `(mail=%s@example.com)`.

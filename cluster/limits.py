@@ -162,7 +162,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         """
         return 8 * MIB * max(8, disks) if self.repair_bytes_per_s is None else self.repair_bytes_per_s
 
-    def is_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
+    def is_disk_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
         """Return whether a chunk daemon's disk is so full that its garbage must be freed soon.
 
         Becomes True when the free space falls to 5/4 of either threshold: that at which the disk cannot accept another

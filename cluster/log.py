@@ -36,7 +36,7 @@ def configure(role: str, node: str) -> None:
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso", utc=True, key="time"),
             structlog.processors.format_exc_info,
-            _redact_and_truncate,
+            _redact_and_truncate_fields,
             structlog.processors.JSONRenderer(serializer=_encode_json),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(20),
@@ -47,7 +47,7 @@ def configure(role: str, node: str) -> None:
     structlog.contextvars.bind_contextvars(role=role, node=node)
 
 
-def redirect_to_file(file: TextIO) -> None:
+def redirect_log_to_file(file: TextIO) -> None:
     """Send the log to a file."""
     structlog.configure(logger_factory=lambda *_: LineLogger(file))
 
@@ -57,7 +57,9 @@ def get_logger(part: str) -> FilteringBoundLogger:
     return cast(FilteringBoundLogger, structlog.get_logger(part=part))
 
 
-def _redact_and_truncate(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:
+def _redact_and_truncate_fields(
+    _logger: Any, _method: str, event: MutableMapping[str, Any]
+) -> MutableMapping[str, Any]:
     for name, value in event.items():
         lower = name.lower()
         if any(word in lower for word in _SECRET_NAMES):

@@ -20,10 +20,12 @@ async def flag_disks_under_replicated(config: Config, wait_s: float) -> None:
     with move_on_after_unfrozen_time(wait_s):
         async with trio.open_nursery() as nursery:
             for folder in dict.fromkeys(config.path(node.directory) for node in config.chunkd):
-                nursery.start_soon(partial(trio.to_thread.run_sync, _write_flag, folder, abandon_on_cancel=True))
+                nursery.start_soon(
+                    partial(trio.to_thread.run_sync, _write_under_replicated_flag, folder, abandon_on_cancel=True)
+                )
 
 
-def _write_flag(folder: Path) -> None:
+def _write_under_replicated_flag(folder: Path) -> None:
     with suppress(OSError):
         if has_format_file(folder):
             write_file(folder / UNDER_REPLICATED_FLAG_NAME, b"")

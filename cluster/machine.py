@@ -47,7 +47,7 @@ def memory_limit() -> int | None:
     return min((int(word) for word in found if word.isdecimal() and int(word) < _physical_memory_bytes()), default=None)
 
 
-def unreclaimable_bytes() -> int:
+def unreclaimable_memory_bytes() -> int:
     """Return the memory of this process's cgroup that the kernel cannot reclaim without swap."""
     statistics = next(filter(None, map(_read_memory_stat, _cgroup_folders("memory"))), {})
     return sum(int(statistics.get(name, 0)) for name in ("rss", "anon", "shmem", "sock"))
@@ -57,7 +57,7 @@ def is_memory_nearly_exhausted() -> bool:
     """Return whether little memory is left for the page cache, which also holds the executable code."""
     available = re.search(r"MemAvailable: *(\d+)", _read_text_or_empty(_PROCESS.with_name("meminfo")))
     is_machine_full = available is not None and 1024 * int(available[1]) < 0.1 * _physical_memory_bytes()
-    return is_machine_full or unreclaimable_bytes() > 0.75 * (memory_limit() or math.inf)
+    return is_machine_full or unreclaimable_memory_bytes() > 0.75 * (memory_limit() or math.inf)
 
 
 def _read_memory_stat(group: Path) -> dict[str, str]:

@@ -51,15 +51,15 @@ def idle_memory_bytes(roles: Iterable[str]) -> int:
     return _SHARED_BYTES + sum(_ROLES[role].idle_bytes for role in roles)
 
 
-def minimum_limit_bytes(roles: Sequence[str]) -> int:
+def minimum_memory_limit_bytes(roles: Sequence[str]) -> int:
     """Return the lowest memory limit that these roles stay within under load, rounded up to 32 MiB."""
-    needed = idle_memory_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _total_weight(roles)
+    needed = idle_memory_bytes(roles) + _COMMAND_BYTES + _BYTES_PER_WEIGHT_MIN * _total_role_weight(roles)
     return needed + -needed % (32 * MIB)
 
 
 def describe_memory_shortage(limit: int, roles: Sequence[str]) -> str:
     """Return a warning if the memory limit is too low for these roles, or the empty string otherwise."""
-    if limit >= (needed := minimum_limit_bytes(roles)):
+    if limit >= (needed := minimum_memory_limit_bytes(roles)):
         return ""
     return (
         f"the memory limit of {limit // MIB} MiB is too low: this host uses about {idle_memory_bytes(roles) // MIB} "
@@ -73,7 +73,7 @@ def export_host_roles(roles: Iterable[str]) -> None:
         os.environ[ROLES_VARIABLE] = text
 
 
-def _total_weight(roles: Iterable[str]) -> int:
+def _total_role_weight(roles: Iterable[str]) -> int:
     return sum(_ROLES[role].weight for role in roles)
 
 
@@ -97,30 +97,30 @@ class MemoryBudget:
             # Keep a memory margin for `autojoin`, for TLS between hosts, and for restarted processes, which share no
             # modules with the supervisor.
             self.host_bytes = left - min(96 * MIB, max(0, left - 128 * MIB) // 2)
-            self.own_bytes = self.host_bytes * _total_weight([role]) // _total_weight(self.roles)
+            self.own_bytes = self.host_bytes * _total_role_weight([role]) // _total_role_weight(self.roles)
 
-    def scaled_bytes(self, share: float, most: int, least: int = 0) -> int:
+    def bytes_for_budget_share(self, share: float, most: int, least: int = 0) -> int:
         """Return the fraction `share` of this process's budget in bytes, clamped between `least` and `most`."""
         return int(max(least, min(most, share * self.own_bytes)))
 
-    def scaled_count(self, each_bytes: int, most: int, least: int = 1) -> int:
+    def count_fitting_in_budget(self, each_bytes: int, most: int, least: int = 1) -> int:
         """Return how many times `each_bytes` fits into this process's budget, clamped between `least` and `most`."""
-        return self.scaled_bytes(1 / each_bytes, most, least)
+        return self.bytes_for_budget_share(1 / each_bytes, most, least)
 
     def socket_buffer_bytes(self, number: int) -> int | None:
         """Return the socket buffer size, in each direction, for the n-th open connection.
 
         None leaves the kernel's default, which is several MiB. cgroup v2 counts these buffers against the memory limit.
         """
-        least = self.scaled_bytes(1 / (4 * number), 128 * KIB, 64 * KIB)
-        size = self.scaled_bytes(1 / (16 * number), MIB, least)
+        least = self.bytes_for_budget_share(1 / (4 * number), 128 * KIB, 64 * KIB)
+        size = self.bytes_for_budget_share(1 / (16 * number), MIB, least)
         return size if size < MIB else None
 
     def can_allocate(self, size: int) -> bool:
         """Return whether `size` more bytes fit under the memory limit right now. For rare work outside the budget."""
-        return self.limit is None or machine.unreclaimable_bytes() + size + _KERNEL_BYTES <= self.limit
+        return self.limit is None or machine.unreclaimable_memory_bytes() + size + _KERNEL_BYTES <= self.limit
 
-    def scaled_wait_s(self, usual_s: float) -> float:
+    def buffer_wait_timeout_s(self, usual_s: float) -> float:
         """Return how long a request may wait for a buffer or a slot.
 
         The wait is longer with little memory, because an ordinary burst then causes a long queue.
@@ -130,33 +130,38 @@ class MemoryBudget:
     # Limits that scale with the memory budget, unless the configuration sets them.
 
     def transfer_memory_bytes_max(self, limits: Limits) -> int:
-        return _configured_or(
-            limits.transfer_memory_bytes_max, self.scaled_bytes(1 / 2, 256 * MIB, 3 * CHUNK_BYTES) // MIB * MIB
+        return _configured_or_automatic(
+            limits.transfer_memory_bytes_max,
+            self.bytes_for_budget_share(1 / 2, 256 * MIB, 3 * CHUNK_BYTES) // MIB * MIB,
         )
 
     def stalled_bytes_max(self, limits: Limits) -> int:
-        return _configured_or(limits.stalled_bytes_max, self.scaled_bytes(1 / 8, 256 * MIB, 4 * MIB))
+        return _configured_or_automatic(
+            limits.stalled_bytes_max, self.bytes_for_budget_share(1 / 8, 256 * MIB, 4 * MIB)
+        )
 
     def connections_max(self, limits: Limits) -> int:
-        return _configured_or(limits.connections_max, self.scaled_count(256 * KIB, 4096, 640))
+        return _configured_or_automatic(limits.connections_max, self.count_fitting_in_budget(256 * KIB, 4096, 640))
 
     def zips_max(self, limits: Limits) -> int:
-        return _configured_or(limits.zips_max, self.scaled_count(128 * MIB, 8, 2))
+        return _configured_or_automatic(limits.zips_max, self.count_fitting_in_budget(128 * MIB, 8, 2))
 
     def zip_entries_max(self, limits: Limits) -> int:
-        return _configured_or(limits.zip_entries_max, self.scaled_count(8 * KIB, 50_000, 5000))
+        return _configured_or_automatic(limits.zip_entries_max, self.count_fitting_in_budget(8 * KIB, 50_000, 5000))
 
     def verified_after_read_max(self, limits: Limits) -> int:
-        return _configured_or(limits.verified_after_read_max, self.scaled_count(2 * KIB, 100_000, 5000))
+        return _configured_or_automatic(
+            limits.verified_after_read_max, self.count_fitting_in_budget(2 * KIB, 100_000, 5000)
+        )
 
     def journal_cache_bytes(self, limits: Limits) -> int:
-        return _configured_or(limits.journal_cache_bytes, self.scaled_bytes(1 / 2, 16 * MIB, MIB))
+        return _configured_or_automatic(limits.journal_cache_bytes, self.bytes_for_budget_share(1 / 2, 16 * MIB, MIB))
 
     def memory_wait_s(self, timings: Timings) -> float:
-        return _configured_or(timings.memory_wait_s, self.scaled_wait_s(5.0))
+        return _configured_or_automatic(timings.memory_wait_s, self.buffer_wait_timeout_s(5.0))
 
 
-def _configured_or[T](configured: T | None, automatic: T) -> T:
+def _configured_or_automatic[T](configured: T | None, automatic: T) -> T:
     return automatic if configured is None else configured
 
 

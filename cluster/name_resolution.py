@@ -27,10 +27,10 @@ def resolve_host(name: str) -> list[str]:
     """
     _, known = _answers.get(name, (0.0, None))
     if known is None:
-        return _resolve_and_cache(name)
+        return _resolve_and_cache_name(name)
     if (now := time.monotonic()) >= _repeated_at.get(name, 0.0) + REFRESH_INTERVAL_S:
         _repeated_at[name] = now
-        threading.Thread(target=_resolve_and_cache, args=(name,), daemon=True).start()
+        threading.Thread(target=_resolve_and_cache_name, args=(name,), daemon=True).start()
     return known
 
 
@@ -39,7 +39,7 @@ def was_lookup_slow(name: str) -> bool:
     return name in _answers and _answers[name][1] is not None
 
 
-def _resolve_and_cache(name: str) -> list[str]:
+def _resolve_and_cache_name(name: str) -> list[str]:
     began = time.monotonic()
     try:
         found = [str(socket_address[0]) for *_, socket_address in socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM)]

@@ -57,7 +57,7 @@ class Proxy(NamedTuple):
 _settings = OutboundConfig()
 
 
-def set_proxy(settings: OutboundConfig) -> None:
+def apply_outbound_config(settings: OutboundConfig) -> None:
     """Apply the `[outbound]` section to this entire process. Call it before contacting any external service."""
     global _settings  # noqa: PLW0603 - process-wide, like the proxy environment variables
     _settings = settings
@@ -77,12 +77,12 @@ def proxy_url(url: str) -> str | None:
     return "" if _bypasses_proxy(url, ",".join(_settings.no_proxy)) else _settings.proxy
 
 
-def proxy_for(url: str) -> Proxy | None:
+def configured_proxy_for_url(url: str) -> Proxy | None:
     """Return the configured proxy for a service, or None for a direct connection."""
     return _parse_proxy_url(proxy_url(url) or "")
 
 
-def environment_proxy_for(url: str) -> Proxy | None:
+def environment_proxy_for_url(url: str) -> Proxy | None:
     """Return the proxy that the environment variables specify for a service, or None for a direct connection.
 
     Raises Refused (BadProxy) if the variable is not an http:// URL.

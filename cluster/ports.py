@@ -40,7 +40,7 @@ INVITATION_PORT = 9029
 """The port reserved for invitations. It is fixed, because hosts that join with a shared secret cannot discover it."""
 
 
-def parse_listen(text: str) -> tuple[str, int]:
+def parse_listen_address(text: str) -> tuple[str, int]:
     """Split `HOST:PORT` into host and port. Raises Refused (BadAddress) if the text has another form."""
     host, _, port = text.rpartition(":")
     host = host.strip("[]")
@@ -49,14 +49,14 @@ def parse_listen(text: str) -> tuple[str, int]:
     return host, int(port)
 
 
-def join_listen(host: str, port: int) -> str:
+def format_listen_address(host: str, port: int) -> str:
     """Format a host and port as `HOST:PORT`, with an IPv6 address in brackets."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def with_host(listen: str, host: str) -> str:
+def replace_listen_host(listen: str, host: str) -> str:
     """Return `HOST:PORT` with the host replaced. Raises Refused (BadAddress) if `listen` is invalid."""
-    return join_listen(host, parse_listen(listen)[1])
+    return format_listen_address(host, parse_listen_address(listen)[1])
 
 
 def resolve_listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
@@ -90,7 +90,7 @@ def unmap_ipv4_address(address: tuple[Any, ...]) -> tuple[str, int]:
 def refuse_insecure_listen(node: ApiConfig, listen: str) -> None:
     """Check that a listener would not let keys cross a network unencrypted. Raises Refused (InsecureListen)
     otherwise."""
-    host, _ = parse_listen(listen)
+    host, _ = parse_listen_address(listen)
     if node.tls_cert or node.insecure_listen or is_loopback(host):
         return
     raise Refused(
@@ -131,7 +131,7 @@ def require_reachable_name(host: str) -> None:
         raise Refused("BadAddress", f"{host} is {what}, which others cannot reach: use its address in the network")
 
 
-def own_addresses() -> list[str]:
+def own_ipv4_addresses() -> list[str]:
     """Return the IPv4 addresses of this machine. The loopback address is included only if there is no other."""
     try:
         found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
@@ -147,8 +147,9 @@ def wildcard_address(host: str) -> str:
 
 def local_dial_address(listen: str) -> str:
     """Return the `HOST:PORT` at which a local client reaches a listen address. A wildcard becomes 127.0.0.1."""
-    host, port = parse_listen(listen)
-    return join_listen("127.0.0.1" if host in ("0.0.0.0", "::") else host, port)  # noqa: S104 - many hosts lack ::1
+    host, port = parse_listen_address(listen)
+    # Many hosts lack ::1.
+    return format_listen_address("127.0.0.1" if host in ("0.0.0.0", "::") else host, port)  # noqa: S104
 
 
 def listens_on_all_addresses(port: int) -> bool:
@@ -182,7 +183,7 @@ class StartupListenSocket:
                     self.socket.setsockopt(socket.SOL_SOCKET, option, 1)
                 self.socket.bind(address)
                 self.socket.listen(BACKLOG)
-                self.listen = join_listen(host, port)
+                self.listen = format_listen_address(host, port)
             except OSError:
                 self.close()
 
@@ -224,7 +225,7 @@ def reserved_ports(
 
 
 def _reserve_port(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> str:
-    host, port = parse_listen(listen)
+    host, port = parse_listen_address(listen)
     try:
         # Test without SO_REUSEPORT first, because that option would hide another listener on the port.
         if port and not is_own and (error := _bind_error(host, port)):
@@ -245,7 +246,7 @@ def _reserve_port(listen: str, stack: contextlib.ExitStack, *, is_own: bool) -> 
             )
             raise Refused("PortInUse", f"cannot listen on {listen}: the port is in use; {hint}") from error
         raise Refused("CannotListen", f"cannot listen on {listen}: {error.strerror}") from error
-    return join_listen(host, held.getsockname()[1])
+    return format_listen_address(host, held.getsockname()[1])
 
 
 def free_loopback_ports(count: int) -> list[int]:

@@ -48,7 +48,7 @@ def _stat_signature(path: Path) -> object:
     return info.st_dev, info.st_ino, info.st_mtime_ns, info.st_ctime_ns, info.st_size
 
 
-def probe_for_writes(file: Path) -> None:
+def check_file_system_writable(file: Path) -> None:
     """Check that the file system of a file accepts writes, without writing. Blocks while the file system is frozen.
 
     Raises OSError (EROFS, EIO) otherwise. The probe is an rmdir: the kernel requests write access before it detects
@@ -61,7 +61,7 @@ def probe_for_writes(file: Path) -> None:
             raise
 
 
-def probe_by_reading(files: Iterable[Path]) -> None:
+def check_drive_readable(files: Iterable[Path]) -> None:
     """Check that a drive is readable by reading one of the files, bypassing the page cache.
 
     Raises OSError (EIO) if all of the files fail. A single bad sector or a missing file does not count as a drive

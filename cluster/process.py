@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from cluster.disk import check_libc_result
 from cluster.exit_codes import RoleExit
-from cluster.installed import VERSION_REPLACED_MESSAGE, guard_imports
+from cluster.installed import VERSION_REPLACED_MESSAGE, install_import_version_guard
 from cluster.limits import GIB, MIB
 from cluster.linux import libc, report_blocked_syscalls_as_enosys, resource
 from cluster.log import configure, get_logger
@@ -54,7 +54,7 @@ def initialize_node(role: str, parser: "ArgumentParser") -> "Namespace":
     report_blocked_syscalls_as_enosys()
     configure(role, options.node)
     raise_open_files_limit()
-    guard_imports(_exit_for_restart)
+    install_import_version_guard(_exit_for_restart)
     apply_memory_limit("api.steward" if role == "steward" else role)
     return options
 
@@ -112,7 +112,7 @@ def make_malloc_retain_freed_memory() -> None:
 
     New pages cost a page fault per 4 KiB, which is up to ten times the cost of copying the data.
     """
-    kept = memory_budget.scaled_bytes(1 / 16, 64 * MIB, MIB)
+    kept = memory_budget.bytes_for_budget_share(1 / 16, 64 * MIB, MIB)
     with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
         mallopt = libc.mallopt
         for option, value in ((_M_MMAP_THRESHOLD, kept // 2), (_M_TRIM_THRESHOLD, kept), (_M_TOP_PAD, kept // 16)):
@@ -120,13 +120,13 @@ def make_malloc_retain_freed_memory() -> None:
 
 
 def use_single_malloc_arena() -> None:
-    """Make all threads share one malloc arena, because `release_memory` cannot shrink per-thread arenas
+    """Make all threads share one malloc arena, because `release_freed_memory` cannot shrink per-thread arenas
     (mallopt(3))."""
     with contextlib.suppress(AttributeError):  # C libraries other than glibc lack mallopt
         libc.mallopt(_M_ARENA_MAX, 1)
 
 
-def release_memory() -> None:
+def release_freed_memory() -> None:
     """Return freed memory to the system. Process startup leaves several MiB of freed memory behind."""
     with contextlib.suppress(AttributeError):  # C libraries other than glibc lack malloc_trim
         libc.malloc_trim(0)
@@ -153,9 +153,9 @@ def set_database_pages_locked(keeps: bool) -> None:
                 libc.munlock(address, length)
 
 
-def notify_ready() -> None:
+def notify_supervisor_ready() -> None:
     """Notify the supervisor, if there is one, that this process is ready. Later calls do nothing."""
-    release_memory()
+    release_freed_memory()
     descriptor = os.environ.pop(READY_VARIABLE, "")
     if descriptor.isdecimal():
         with contextlib.suppress(OSError):  # the supervisor is dead, or a test set the variable to something else
@@ -165,11 +165,11 @@ def notify_ready() -> None:
 
 def process_start_time(pid: int) -> int | None:
     """Return a process's start time in clock ticks since boot, or None if it does not exist or is a zombie."""
-    fields = _stat_fields(pid)
+    fields = _read_proc_stat_fields(pid)
     return None if not fields or fields[0] in (b"Z", b"X") else int(fields[19])
 
 
-def _stat_fields(pid: int) -> list[bytes]:
+def _read_proc_stat_fields(pid: int) -> list[bytes]:
     """Return the fields of /proc/PID/stat after the process name, or an empty list if there is no such process."""
     try:
         return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
@@ -201,13 +201,13 @@ def read_pid(file: Path) -> int | None:
         number, since = map(int, words[:2])
         if process_start_time(number) != since:
             return None
-        is_own = words[2] == folder_identity(file.parent) if words[2:] else not _uses_other_folder(number, file)
+        is_own = words[2] == folder_identity(file.parent) if words[2:] else not _process_uses_other_folder(number, file)
     except (FileNotFoundError, ValueError):
         return None
     return number if is_own else None
 
 
-def _uses_other_folder(pid: int, file: Path) -> bool:
+def _process_uses_other_folder(pid: int, file: Path) -> bool:
     """Return whether a process of an older release has its log open in another folder than this pid file's."""
     for descriptor in Path(f"/proc/{pid}/fd").glob("*"):
         with contextlib.suppress(OSError):
@@ -245,7 +245,7 @@ class ExternalProcess:
     def has_exited(self) -> bool:
         """Return whether the process has exited and closed its files. A zombie keeps them until its last thread
         exits."""
-        fields = _stat_fields(self._pid)
+        fields = _read_proc_stat_fields(self._pid)
         return not fields or int(fields[19]) != self._since or (fields[0] in (b"Z", b"X") and int(fields[17]) <= 1)
 
     def send_signal(self, number: signal.Signals) -> bool:
@@ -257,7 +257,7 @@ class ExternalProcess:
         return False
 
 
-def find_process(file: Path) -> ExternalProcess | None:
+def find_process_by_pid_file(file: Path) -> ExternalProcess | None:
     """Return a handle for the running process that a pid file refers to, or None."""
     pid = read_pid(file)
     return None if pid is None else ExternalProcess(pid)

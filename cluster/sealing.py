@@ -150,9 +150,9 @@ class Sealer:
     """Encrypts secrets with the first of its cluster keys, and decrypts with all of them."""
 
     def __init__(self, *keys: bytes) -> None:
-        self.replace_keys(*keys)
+        self.replace_cluster_keys(*keys)
 
-    def replace_keys(self, *keys: bytes) -> None:
+    def replace_cluster_keys(self, *keys: bytes) -> None:
         """Replace the cluster keys. The first key encrypts from now on."""
         self._derived = [DerivedKey(key) for key in keys]
 

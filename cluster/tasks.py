@@ -70,7 +70,7 @@ def leaf_exceptions(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
-def split_into_waits(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
+def split_timeout_into_short_waits(seconds: float, step_s: float = _STEP_S) -> Iterator[float]:
     """Yield short wait durations that add up to `seconds`, for a timeout that ignores time spent frozen.
 
     A frozen process, as in a paused container, loses only one step. A single long wait would expire as soon as the
@@ -81,9 +81,9 @@ def split_into_waits(seconds: float, step_s: float = _STEP_S) -> Iterator[float]
         seconds -= step_s
 
 
-async def cancel_after(scope: trio.CancelScope, seconds: float) -> None:
+async def cancel_after_unfrozen_time(scope: trio.CancelScope, seconds: float) -> None:
     """Cancel a scope after `seconds`, not counting time during which this process is frozen."""
-    for wait_s in split_into_waits(seconds, min(_STEP_S, seconds / 5)):
+    for wait_s in split_timeout_into_short_waits(seconds, min(_STEP_S, seconds / 5)):
         await trio.sleep(wait_s)
     scope.cancel()
 
@@ -98,7 +98,7 @@ def move_on_after_unfrozen_time(seconds: float, *, shield: bool = False) -> Iter
 
     async def run_timer() -> None:
         with timing:
-            await cancel_after(scope, seconds)
+            await cancel_after_unfrozen_time(scope, seconds)
 
     trio.lowlevel.spawn_system_task(run_timer)  # a nursery would put the block's errors into a group
     try:
@@ -124,7 +124,7 @@ async def in_thread[*A, T](call: Callable[[*A], T], *arguments: *A) -> T:
     return await trio.lowlevel.wait_task_rescheduled(lambda _: trio.lowlevel.Abort.FAILED)  # type: ignore[no-any-return]
 
 
-async def acquire_token(limiter: trio.CapacityLimiter) -> None:
+async def acquire_limiter_token(limiter: trio.CapacityLimiter) -> None:
     """Acquire a token of the limiter, without yielding to the event loop if one is free."""
     try:
         limiter.acquire_nowait()
@@ -134,7 +134,7 @@ async def acquire_token(limiter: trio.CapacityLimiter) -> None:
 
 async def in_limited_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
     """Run a function with `in_thread` while holding a token of the limiter."""
-    await acquire_token(limiter)
+    await acquire_limiter_token(limiter)
     try:
         return await in_thread(call, *arguments)
     finally:

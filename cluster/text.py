@@ -46,7 +46,7 @@ def to_utf_8(document: bytes) -> bytes:
     return document if "\0" in text else text.encode()
 
 
-def encode_like(original: bytes, text: str) -> bytes:
+def encode_like_original(original: bytes, text: str) -> bytes:
     """Encode text with the same encoding and byte-order mark as `original`, and with CRLF if `original` uses it."""
     encoding = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}.get(original[:2], "utf-8")
     before = original.decode(encoding)

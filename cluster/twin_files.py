@@ -31,7 +31,7 @@ def has_format_file(folder: Path | str) -> bool:
     return any(map(os.path.exists, duplicate_file_paths(Path(folder, FORMAT_NAME))))
 
 
-def disks_below(folder: Path) -> list[Path]:
+def find_disks_in_subfolders(folder: Path) -> list[Path]:
     """Return the subfolders that contain a disk's format file, sorted by name."""
     return sorted(filter(has_format_file, folder.glob("*")))
 
@@ -65,7 +65,7 @@ def read_duplicated_file[T](path: Path, parse: Callable[[bytes], T]) -> T:
         raise
 
 
-def outdated_copies(path: Path, text: bytes) -> list[Path]:
+def outdated_file_copies(path: Path, text: bytes) -> list[Path]:
     """Return the paths of the copies that do not contain this text with its checksum."""
     return [one for one in duplicate_file_paths(path) if not _has_content(one, encode_checksummed_line(text))]
 

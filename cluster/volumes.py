@@ -38,7 +38,7 @@ class Capacity(msgspec.Struct, frozen=True):
     file_systems: int
 
 
-def volume_of(folder: Path) -> Volume:
+def volume_of_folder(folder: Path) -> Volume:
     """Return the file system and drive that contain a folder. Blocks; call it in a thread."""
     with suppress(OSError, KeyError):
         boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
@@ -53,7 +53,7 @@ def is_on_spinning_drive(folder: Path) -> bool | None:
     The virtual drives of virtio and Xen report themselves as rotational, but never spin down. Blocks; call it in a
     thread.
     """
-    if name := volume_of(folder).drive_name:
+    if name := volume_of_folder(folder).drive_name:
         with suppress(OSError):
             is_rotational = Path("/sys/block", name, "queue/rotational").read_bytes().strip() == b"1"
             return is_rotational and not name.startswith(("vd", "xvd"))

@@ -88,7 +88,7 @@ class SyncTimes:
         self._ended_at = 0.0
         self._recent = deque[tuple[float, float, float]](maxlen=_SYNCS)
 
-    def typical(self) -> TypicalSyncTimes:
+    def typical_durations(self) -> TypicalSyncTimes:
         """Return the typical duration of recent syncs. All values are zero if too few were timed."""
         recent = self._recent.copy()
         if len(recent) < _SYNCS // 2 or time.perf_counter() > self._ended_at + _RECENT_S:

@@ -101,13 +101,13 @@ def work_folder_roots(uid: int) -> list[Path]:
 
     systemd may give a service a private /tmp that commands cannot see, and it empties a user's /dev/shm at logout.
     """
-    # These folders are shared by all users, which is safe because `is_private` verifies the subfolder before it is
-    # used.
+    # These folders are shared by all users, which is safe because `is_private_folder` verifies the subfolder before it
+    # is used.
     shared = ("/dev/shm", "/tmp") if "INVOCATION_ID" in os.environ else ("/tmp", "/dev/shm")  # noqa: S108
     return [Path(one, f"{_PREFIX}{uid}") for one in ("/run", *shared)]
 
 
-def is_private(folder: Path, uid: int) -> bool:
+def is_private_folder(folder: Path, uid: int) -> bool:
     """Return whether only this user can enter the folder. Does not follow a link. Raises OSError if it is missing."""
     info = folder.lstat()
     return info.st_uid == uid and not info.st_mode & 0o077
@@ -139,7 +139,7 @@ def work_folder_if_running(folder: Path) -> Path:
     for uid in chain({os.geteuid(), owner}, _possible_host_users(folder)):
         for root in work_folder_roots(uid):
             with suppress(OSError):
-                if is_private(root, uid) and is_supervised(root / key):
+                if is_private_folder(root, uid) and has_running_supervisor(root / key):
                     return (root / key).resolve()
     return folder
 
@@ -157,7 +157,7 @@ def _possible_host_users(folder: Path) -> Iterator[int]:
             yield os.stat(f"/proc/{pid}").st_uid
 
 
-def persistent_folder_of(folder: str) -> str:
+def persistent_cluster_folder(folder: str) -> str:
     """Return the persistent cluster folder behind a work folder. Any other folder is returned unchanged."""
     if is_work_folder(folder):
         with suppress(OSError):  # the host may have just stopped
@@ -165,7 +165,7 @@ def persistent_folder_of(folder: str) -> str:
     return folder
 
 
-def is_supervised(folder: Path) -> bool:
+def has_running_supervisor(folder: Path) -> bool:
     """Return whether a process holds the supervisor lock of this folder."""
     try:
         with open(folder / RUN_NAME / LOCK_FILE, "rb") as lock:

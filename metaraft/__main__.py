@@ -30,8 +30,8 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.idle import run_idle_tracker
 from cluster.log import get_logger
-from cluster.outside_proxy import set_proxy
-from cluster.process import initialize_node, notify_ready, use_single_malloc_arena
+from cluster.outside_proxy import apply_outbound_config
+from cluster.process import initialize_node, notify_supervisor_ready, use_single_malloc_arena
 from cluster.rpc.catch_up import catch_up_key_registry
 from cluster.tasks import leaf_exceptions
 from cluster.work_folder import server_folders
@@ -84,7 +84,7 @@ def main() -> int:
     config = None
     try:
         config = load(options.config)
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
         node = config.node_named(options.node)
         if not isinstance(node, MemberConfig):
             raise Refused("WrongRole", f"{options.node} is not a metadata member in {options.config}")
@@ -213,7 +213,7 @@ async def run(node: MemberConfig, config: Config) -> None:
             async with trio.open_nursery() as nursery:
                 listening = await nursery.start(member.run)
                 _log.info("ready", listen=str(listening), slot=node.slot, applied=member.store.applied)
-                notify_ready()
+                notify_supervisor_ready()
                 nursery.start_soon(run_idle_tracker, config)
                 async for number in signals:
                     _log.info("ending", signal=signal.Signals(number).name)

@@ -16,7 +16,7 @@ import pytest
 
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.protocol import operations
-from api.protocols.s3.protocol.address import resolve_address
+from api.protocols.s3.protocol.address import resolve_bucket_and_key
 from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.protocols.s3.protocol.routing import route
@@ -111,7 +111,7 @@ class Recorder:
 
     def note(self, request: Request, response: Response, domains: tuple[str, ...]) -> None:
         """Record one request and its response."""
-        address = resolve_address(request.headers.get("host", ""), request.path, domains)
+        address = resolve_bucket_and_key(request.headers.get("host", ""), request.path, domains)
         target: Target = "service" if address.bucket is None else "bucket" if address.key is None else "object"
         try:
             query = parse_query(request.query)

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from api.edge.cache import fills
 from api.host import waiting_port
-from api.host.joining.autojoin import WaitingPort
+from api.host.joining.autojoin import JoinWaitReporter
 from api.host.joining.exchange import InvitationServer, connect_to_invitation, fingerprint, make_tls_context
 from api.host.joining.protocol import Acknowledged, JoinCompleted, JoinToken
 from api.migration.minio.takeover import steps as takeover
@@ -158,9 +158,9 @@ async def post_twice(error):
     notes = []
     async with running(Service("test", one_way={1: failing_once(notes.append, error)})) as pair:
         failed = await pair.channel()
-        failed.post_nowait(1, b"")
+        failed.send_one_way_nowait(1, b"")
         await until(lambda: not failed.connected)
-        (await pair.channel()).post_nowait(1, b"")
+        (await pair.channel()).send_one_way_nowait(1, b"")
         await until(lambda: notes)
 
 
@@ -240,7 +240,7 @@ async def test_a_host_without_a_cluster_goes_on_responding(monkeypatch):
     [port] = free_loopback_ports(1)
     with logged("connection_failed"):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(WaitingPort().run, f"127.0.0.1:{port}")
+            nursery.start_soon(JoinWaitReporter().run, f"127.0.0.1:{port}")
             await trio.testing.wait_all_tasks_blocked()
             assert await responses_to_two_requests(port) == [b"", b"503"]
             nursery.cancel_scope.cancel()

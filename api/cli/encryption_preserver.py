@@ -34,14 +34,18 @@ class EncryptionPreserver:
         asked = {name: value for name, value in self._client.encryption.items() if "copy-source" not in name}
         if asked and asked != kms_or_sse_s3_headers(None):
             return {}
-        kept = None if source is None else self.encryption_to_request(source, self.fetch_metadata(source))
+        kept = None if source is None else self.encryption_to_request(source, self.fetch_object_metadata(source))
         if kept is not None:
             return kms_or_sse_s3_headers(kept.get("key"))
-        if asked and self._bucket_default is not None and self._bucket_default.protection_level > 1:
-            return kms_or_sse_s3_headers(self._bucket_default.key)
+        if (
+            asked
+            and self._bucket_default_encryption is not None
+            and self._bucket_default_encryption.protection_level > 1
+        ):
+            return kms_or_sse_s3_headers(self._bucket_default_encryption.key)
         return {}
 
-    def fetch_metadata(self, name: Name) -> dict[str, Any]:
+    def fetch_object_metadata(self, name: Name) -> dict[str, Any]:
         """Fetch an object's metadata. Return an empty dict if it cannot be read; the write that follows then reports
         the reason."""
         with suppress_refused("NoSuchKey", "NoSuchVersion", "NoSuchBucket", "MethodNotAllowed", "AccessDenied"):
@@ -59,7 +63,7 @@ class EncryptionPreserver:
                 "warning: an object was encrypted with your own key (SSE-C), but its new version or copy is not"
             )
             return None
-        own, default = BucketEncryption("kms", stored.get("key", "")), self._bucket_default
+        own, default = BucketEncryption("kms", stored.get("key", "")), self._bucket_default_encryption
         is_elsewhere = source.bucket != self._bucket
         # The bucket's default encryption is unknown, and explicitly requesting the cluster's default encryption key
         # could override a KMS key that the bucket specifies.
@@ -86,7 +90,7 @@ class EncryptionPreserver:
         return stored
 
     @cached_property
-    def _bucket_default(self) -> BucketEncryption | None:
+    def _bucket_default_encryption(self) -> BucketEncryption | None:
         """The bucket's default encryption, or None if the caller may not read that setting."""
         with suppress_refused("AccessDenied"):
             found = decode(self._client.call("GET", f"{bucket_path(self._bucket)}/encryption"), dict[str, Any])

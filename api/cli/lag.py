@@ -4,7 +4,7 @@ from api.core.operations.replication.states import LinkState
 from cluster.text import human_bytes, plural
 
 
-def describe_lag(link: LinkState) -> str:
+def describe_replication_lag(link: LinkState) -> str:
     """Return a phrase that says how far a replication target is behind, or "up to date"."""
     states = ["searching for existing versions"] if link.searching else []
     if link.waiting:

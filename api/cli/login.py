@@ -19,11 +19,11 @@ from api.client.endpoint import (
     ConnectionSettings,
     profile_in_use,
     require_endpoints,
+    settings_with_environment_keys,
     validate_keys,
-    with_environment_keys,
 )
 from api.client.http import Client
-from api.client.ports import find_port, read_ports
+from api.client.ports import fetch_ports_document, find_settings_for_port
 from api.client.progress import escape_for_terminal
 from cluster.errors import Refused, Unavailable, suppress_refused
 from cluster.input_files import read_secret, read_text
@@ -74,7 +74,7 @@ def login(
         trusted.write(ca_pem)
         trusted.close()  # on Windows, OpenSSL cannot open a file that is still open here
         access = replace(access, ca_file=trusted.name if ca_pem else None)
-        objects = _add_credentials(find_port(access, "object"), access_key, secret_key_file)
+        objects = _with_login_credentials(find_settings_for_port(access, "object"), access_key, secret_key_file)
         # A valid key may lack the permission to list buckets.
         with Client(objects) as client, suppress_refused("AccessDenied"):
             client.call("GET", "/buckets", query={"limit": "1"})
@@ -127,13 +127,13 @@ def _choose_trusted_ca(access: ConnectionSettings, pin: str | None, ca: str | No
     return offer.certificate
 
 
-def _add_credentials(
+def _with_login_credentials(
     access: ConnectionSettings, access_key: str | None, secret_key_file: str | None
 ) -> ConnectionSettings:
     """Return `access` with the credentials from the options, the environment or a prompt. Raises Refused (NoKeys) if
     none are available."""
     if not (access_key or secret_key_file) and any(map(os.environ.get, ("AWS_ACCESS_KEY_ID", "AWS_PROFILE"))):
-        found = with_environment_keys(access.endpoint, "`trilith login` without --access-key")
+        found = settings_with_environment_keys(access.endpoint, "`trilith login` without --access-key")
         print_message(f"using the access key {found.access_key} from the environment")
         return replace(
             access, access_key=found.access_key, secret_key=found.secret_key, session_token=found.session_token
@@ -150,16 +150,16 @@ def _find_operator_endpoints(access: ConnectionSettings, given: str | None) -> t
 
     Raises Refused (TwoClusters) if `given` belongs to another cluster, and Unavailable if a port does not respond.
     """
-    own = read_ports(access)
+    own = fetch_ports_document(access)
     if given is not None:
         first, *others = require_endpoints(given)
-        operator = find_port(replace(access, endpoint=first, fallbacks=tuple(others)), "operator")
-        if own is not None and ((its := read_ports(operator)) is None or its.cluster_id != own.cluster_id):
+        operator = find_settings_for_port(replace(access, endpoint=first, fallbacks=tuple(others)), "operator")
+        if own is not None and ((its := fetch_ports_document(operator)) is None or its.cluster_id != own.cluster_id):
             raise Refused("TwoClusters", f"{given} is not a port of the cluster at {access.endpoint}")
         return operator.endpoints
     try:
         if own is not None:
-            return find_port(access, "operator").endpoints
+            return find_settings_for_port(access, "operator").endpoints
         reason = "the cluster does not advertise its operator port; give the URL with --operator-endpoint"
     except Unavailable as error:
         reason = error.message
@@ -168,7 +168,7 @@ def _find_operator_endpoints(access: ConnectionSettings, given: str | None) -> t
 
 
 def _set_default_profile(name: str) -> None:
-    profiles.set_default(name)
+    profiles.set_default_profile(name)
     if profile_in_use() != name:
         option = shlex.join(("trilith", "--profile", name))
         print_message(
@@ -189,7 +189,7 @@ def profile() -> None:
 @json_option
 def list_profiles(as_json: bool) -> None:
     """List the profiles, without their secret keys."""
-    found, default = {name: profiles.read(name) for name in profiles.profile_names()}, profiles.default_name()
+    found, default = {name: profiles.read(name) for name in profiles.profile_names()}, profiles.default_profile_name()
     if as_json:
         public = ("endpoints", "operator_endpoints", "access_key")
         fields = {name: {field: getattr(one, field) for field in public} for name, one in found.items()}

@@ -98,9 +98,9 @@ class _RootGroup(click.Group):
             except Refused as error:
                 if error.code != "NeedsShell":
                     raise
-                from api.cli.needs_shell_hint import add_host_hint
+                from api.cli.needs_shell_hint import add_hint_which_host_to_use
 
-                raise add_host_hint(error, [ctx.invoked_subcommand or "", *arguments]) from None
+                raise add_hint_which_host_to_use(error, [ctx.invoked_subcommand or "", *arguments]) from None
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
         return list(LISTED_COMMANDS)

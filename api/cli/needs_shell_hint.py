@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Sequence
 
 from api.client.http import Client, decode
-from api.client.ports import find_operator_access
+from api.client.ports import find_operator_port_settings
 from api.operator.schema import HostFacts, StatusFacts
 from cluster.errors import Refused, TrilithError
 
@@ -12,13 +12,13 @@ _HOST_LOCAL_COMMANDS = frozenset({"disk", "node", "process", "down", "up", "serv
 """Commands that act on the host where they run."""
 
 
-def add_host_hint(refusal: Refused, words: Sequence[str]) -> Refused:
+def add_hint_which_host_to_use(refusal: Refused, words: Sequence[str]) -> Refused:
     """Return the NeedsShell error with the hosts on which to run the command line `words`.
 
     The error is returned unchanged if the cluster status cannot be read with the profile's key.
     """
     try:
-        with Client(find_operator_access(None, None), attempts=1) as client:
+        with Client(find_operator_port_settings(None, None), attempts=1) as client:
             hosts = decode(client.call("GET", "/status"), StatusFacts).hosts
     except TrilithError:
         return refusal

@@ -9,13 +9,13 @@ import click
 
 from api.cli.grammar import RenamedOption
 from api.cli.shell.names import complete_folder
-from api.client.endpoint import existing_cluster_directory, find_access
+from api.client.endpoint import existing_cluster_directory, find_connection_settings
 from api.client.http import Client
 from api.client.names import Name, parse_name, parse_name_with_key, without_scheme
-from api.client.ports import find_operator_access
-from api.client.value_warnings import prefix_warning, size_warning
+from api.client.ports import find_operator_port_settings
+from api.client.value_warnings import prefix_warning, size_unit_warning
 from cluster.config import FILE_NAME, Config, load
-from cluster.input_files import read_bytes, read_required
+from cluster.input_files import read_bytes, read_nonempty_file
 from cluster.local.hosts import refuse_copied_folder
 from cluster.text import parse_seconds, parse_size
 
@@ -50,7 +50,7 @@ def version_option[F: Callable[..., Any]](
     return click.option("--version-id", "version", cls=RenamedOption, old_name="--version", metavar="ID", help=text)
 
 
-def with_options[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
+def apply_option_decorators[F](function: F, options: Sequence[Callable[[F], F]]) -> F:
     """Apply the option decorators to a command, so that its help lists them in the given order."""
     for option in reversed(options):
         function = option(function)
@@ -77,9 +77,9 @@ def load_cluster_config(directory: str | None) -> Config:
     """
     folder = existing_cluster_directory(directory)
     # Imported here because the module works only on Linux.
-    from cluster.local.owner import act_as_owner, refuse_root_owned_files
+    from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 
-    act_as_owner(folder)
+    act_as_cluster_owner(folder)
     refuse_root_owned_files(folder)
     config = load(folder / FILE_NAME)
     refuse_copied_folder(config)
@@ -103,7 +103,7 @@ class SizeType(click.ParamType[int]):
         size = parse_size(str(value))
         if size is None:
             self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
-        warn(size_warning(str(value)))
+        warn(size_unit_warning(str(value)))
         return size
 
 
@@ -199,11 +199,11 @@ class SelectedCluster(NamedTuple):
 
     def client(self) -> Client:
         """Open a client for the object port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find_access(*self)))
+        return click.get_current_context().with_resource(Client(find_connection_settings(*self)))
 
     def operator(self) -> Client:
         """Open a client for the operator port. Raises Refused if no cluster or no credentials are found."""
-        return click.get_current_context().with_resource(Client(find_operator_access(*self)))
+        return click.get_current_context().with_resource(Client(find_operator_port_settings(*self)))
 
 
 def cluster_connection_options[**P, R](function: Callable[P, R], port: str = "the object port") -> Callable[P, R]:
@@ -243,7 +243,7 @@ def endpoint_option[F: Callable[..., Any]](port: str = "the object port or the o
     return click.option("--endpoint", help=text)
 
 
-def read_document(file: str, what: str) -> bytes:
+def read_json_or_xml_file(file: str, what: str) -> bytes:
     """Read JSON or XML from a file, or from standard input (-). Raises Refused (EmptyFile) if it is empty, and OSError
     if it cannot be read."""
-    return read_required(read_bytes, file, what)
+    return read_nonempty_file(read_bytes, file, what)

@@ -51,7 +51,7 @@ class SkippedObjects:
         """Return the name, error code and message of each skipped object, for JSON output."""
         return [{"name": name, "code": error.code, "message": error.message} for name, error in self.errors.items()]
 
-    def exit_if_any(self) -> None:
+    def exit_if_any_skipped(self) -> None:
         """If any objects were skipped, list their errors on standard error and exit with INCOMPLETE."""
         if self.errors:
             print_message(f"trilith: {len(self.errors)} {self._what}:")

@@ -30,7 +30,7 @@ class Printer(ActionObserver):
     def notice(self, text: str) -> None:
         print_message(text)
 
-    def warn(self, plan: Plan) -> None:
+    def warn_about_plan(self, plan: Plan) -> None:
         self.outcome = replace(self.outcome, risk=plan.risk, warnings=plan.warnings)
         for warning in plan.warnings:
             print_message(f"{self.warning_prefix}: {escape_for_terminal(warning)}")

@@ -7,10 +7,10 @@ import msgspec
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
 from api.operator.schema import LateFailure
-from cluster.errors import OutcomeUnknown, Unavailable, WireError, from_wire
+from cluster.errors import OutcomeUnknown, Unavailable, WireError, error_from_wire
 
 
-def post_long_running[T](
+def post_long_running_request[T](
     access: ConnectionSettings,
     path: str,
     body: msgspec.Struct,
@@ -35,5 +35,5 @@ def post_long_running[T](
             ) from error
     if "error" in document:
         late = msgspec.convert(document, LateFailure).error
-        raise from_wire(WireError(late.kind, late.code, late.message, detail={"status": str(late.status)}))
+        raise error_from_wire(WireError(late.kind, late.code, late.message, detail={"status": str(late.status)}))
     return msgspec.convert(document, shape)

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from api.client.endpoint import ConnectionSettings
-from api.client.http import Client, unverified_context
+from api.client.http import Client, unverified_tls_context
 from cluster.errors import Refused
-from cluster.local.public import CA_URL_PATH, key_pin_of
+from cluster.local.public import CA_URL_PATH, certificate_key_pin
 
 _CA_BYTES_MAX = 64 * 1024
 
@@ -33,7 +33,7 @@ def fetch_ca_certificate(endpoints: Sequence[str]) -> OfferedCaCertificate | Non
         except Refused:
             return None
         response.body_bytes_max = _CA_BYTES_MAX
-        return OfferedCaCertificate(response.body(), key_pin_of(client.certificate))
+        return OfferedCaCertificate(response.body(), certificate_key_pin(client.certificate))
 
 
 class _UnverifiedClient(Client):
@@ -42,7 +42,7 @@ class _UnverifiedClient(Client):
     certificate = b""
 
     def tls_context(self) -> ssl.SSLContext:
-        return unverified_context()
+        return unverified_tls_context()
 
     def _ensure_connected(self) -> http.client.HTTPConnection:
         connection = super()._ensure_connected()

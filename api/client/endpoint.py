@@ -39,7 +39,7 @@ from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import start_command
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.takeover import cluster_folder, refuse_unfinished_takeover
-from cluster.work_folder import host_file_names, is_work_folder, persistent_folder_of, work_folder_if_running
+from cluster.work_folder import host_file_names, is_work_folder, persistent_cluster_folder, work_folder_if_running
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -95,7 +95,7 @@ def cluster_directory(option: str | None) -> Path:
 
     Raises Refused (NeedsShell) if the user has selected a profile, and Refused (NeedsLinux) on other systems.
     """
-    if name := profiles.profile_name_from_option() if option else profiles.requested_name():
+    if name := profiles.profile_name_from_option() if option else profiles.requested_profile_name():
         raise _needs_shell_error(name)
     require_linux()
     return cluster_folder(Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY))
@@ -113,7 +113,7 @@ def existing_cluster_directory(option: str | None) -> Path:
     context = click.get_current_context(silent=True)
     # Cache the chosen folder, because the command may switch to another Unix user, for whom the choice could differ.
     chosen = context.meta.setdefault("folders", {}) if context else {}
-    chosen[option] = chosen.get(option) or _choose_directory(option)
+    chosen[option] = chosen.get(option) or _choose_cluster_directory(option)
     folder = work_folder_if_running(chosen[option])
     _require_cluster_files_readable(folder)
     if is_work_folder(folder) and context is not None:
@@ -147,23 +147,23 @@ def _wait_until_host_files_saved(folder: Path, before: object) -> None:
         and not isinstance(sys.exception(), TrilithError | OSError)
     ):
         from cluster.local.supervisor import (
-            wait_until_saved_to_drives,  # imported lazily: slow to import, and seldom needed
+            wait_until_host_files_saved,  # imported lazily: slow to import, and seldom needed
         )
 
         # Do not wait for the host's files to be saved if another Unix user owns the folder: this command cannot have
         # changed them.
         if folder.stat().st_uid == os.geteuid():
-            wait_until_saved_to_drives(folder)
+            wait_until_host_files_saved(folder)
 
 
-def _choose_directory(option: str | None) -> Path:
-    if option or _has_default_folder():
+def _choose_cluster_directory(option: str | None) -> Path:
+    if option or _has_default_cluster_folder():
         return cluster_directory(option)
-    if name := profiles.requested_name() or profiles.default_name():
+    if name := profiles.requested_profile_name() or profiles.default_profile_name():
         raise _needs_shell_error(name)
     folder = cluster_directory(None)
     started = known_clusters.remembered_and_service_clusters()
-    if len(started) > 1 and len(running := [*filter(_is_running, started)]) == 1:
+    if len(started) > 1 and len(running := [*filter(_is_supervisor_running, started)]) == 1:
         started = running
     if len(started) > 1:
         choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
@@ -175,7 +175,7 @@ def _choose_directory(option: str | None) -> Path:
     return started[0] if started else folder
 
 
-def _is_running(folder: Path) -> bool:
+def _is_supervisor_running(folder: Path) -> bool:
     """Return whether a supervisor is running on the folder. An unreadable folder counts as running."""
     from cluster.local.supervisor import PID_FILE, RUN_NAME  # imported lazily: slow to import, and seldom needed
     from cluster.process import read_pid
@@ -186,7 +186,7 @@ def _is_running(folder: Path) -> bool:
         return True
 
 
-def _has_default_folder() -> bool:
+def _has_default_cluster_folder() -> bool:
     """Return whether TRILITH_DIR is set or `./data` has a cluster.
 
     Outside Linux, `./data` is ignored, because it can only be a container's volume.
@@ -210,16 +210,18 @@ def print_once(text: str) -> None:
         click.echo(text, err=True)
 
 
-def find_access(directory: str | None, endpoint: str | None, *, operator: bool = False) -> ConnectionSettings:
+def find_connection_settings(
+    directory: str | None, endpoint: str | None, *, operator: bool = False
+) -> ConnectionSettings:
     """Return the endpoint and keys that a command should use.
 
     This sends no request, so a URL stays as it was given; `api.client.ports` derives the operator port from it. Raises
     Refused (TwoClusters, BadEndpoint, NoKeys, ...) for bad options, and Unavailable (NotRunning) if the local cluster
     is down.
     """
-    if (remote := find_remote_access(directory, endpoint, operator=operator)) is not None:
+    if (remote := find_remote_connection_settings(directory, endpoint, operator=operator)) is not None:
         return remote
-    if not (IS_LINUX or directory or _has_default_folder()):
+    if not (IS_LINUX or directory or _has_default_cluster_folder()):
         raise Refused("NoProfile", "no cluster is specified; run `trilith login URL`, or use --endpoint")
     may_be_exported = not (directory or operator)
     folder = existing_cluster_directory(directory)
@@ -230,16 +232,20 @@ def find_access(directory: str | None, endpoint: str | None, *, operator: bool =
             refuse_unfinished_takeover(load(folder / FILE_NAME))
         if error.code == "NotRunning" and (advice := _advice_if_supervisor_running(folder)):
             raise Unavailable(
-                error.code, f"no cluster is ready in {persistent_folder_of(str(folder))}; {advice}"
+                error.code, f"no cluster is ready in {persistent_cluster_folder(str(folder))}; {advice}"
             ) from None
         raise
     endpoint = endpoints.operator if operator else endpoints.object
     refuse_unfinished_takeover(config := load(folder / FILE_NAME))
-    access = local_root_access(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
+    access = local_root_connection_settings(
+        local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint
+    )
     if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
         url, source = _endpoint_from_environment(must_exist=False)
-        if url and _refers_to_cluster(url.partition(",")[0], endpoint, config):
-            access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
+        if url and _url_refers_to_cluster(url.partition(",")[0], endpoint, config):
+            access = replace(
+                settings_with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate
+            )
         elif not url and os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", access.access_key):
             print_once(
                 f"warning: using the root key, not AWS_ACCESS_KEY_ID; to use that key, add --endpoint {endpoint}"
@@ -247,7 +253,7 @@ def find_access(directory: str | None, endpoint: str | None, *, operator: bool =
     return replace(access, directory=folder, is_internal=False)
 
 
-def find_remote_access(
+def find_remote_connection_settings(
     directory: str | None, endpoint: str | None, *, operator: bool = False
 ) -> ConnectionSettings | None:
     """Return the endpoint and keys of a remote cluster, or None if the command should use a local cluster folder."""
@@ -259,26 +265,28 @@ def find_remote_access(
     if directory:
         return None
     if endpoint is not None:
-        return with_environment_keys(endpoint, "--endpoint")
+        return settings_with_environment_keys(endpoint, "--endpoint")
     if name := profile_in_use():
-        return _access_from_profile(name, operator=operator)
-    if _has_default_folder() or (operator and known_clusters.remembered_clusters() and not profiles.default_name()):
+        return _connection_settings_from_profile(name, operator=operator)
+    if _has_default_cluster_folder() or (
+        operator and known_clusters.remembered_clusters() and not profiles.default_profile_name()
+    ):
         return None
     url, source = _endpoint_from_environment(must_exist=not operator)
-    return replace(with_environment_keys(url, source), confirmed=False) if url else None
+    return replace(settings_with_environment_keys(url, source), confirmed=False) if url else None
 
 
 def profile_in_use() -> str:
     """Return the name of the profile that a command without --dir and --endpoint uses, or the empty string."""
-    if name := profiles.requested_name():
+    if name := profiles.requested_profile_name():
         return name
-    name = "" if _has_default_folder() else profiles.default_name()
+    name = "" if _has_default_cluster_folder() else profiles.default_profile_name()
     return name if name and not _endpoint_from_environment()[0] else ""
 
 
-def _access_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
+def _connection_settings_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
     profile = profiles.read(name)
-    if not profiles.requested_name():
+    if not profiles.requested_profile_name():
         if os.environ.get("AWS_ACCESS_KEY_ID", "") not in ("", profile.access_key):
             print_once(f"warning: using the key of the profile {name}, not AWS_ACCESS_KEY_ID")
         elif len(profiles.profile_names()) > 1 or known_clusters.remembered_clusters():
@@ -294,7 +302,8 @@ def _access_from_profile(name: str, *, operator: bool) -> ConnectionSettings:
 def advice_for_unresponsive_cluster(folder: Path) -> str:
     """Return advice for the case that the API of the cluster in `folder` does not respond."""
     return (
-        _advice_if_supervisor_running(folder) or f"{start_command(Path(persistent_folder_of(str(folder))))} starts it"
+        _advice_if_supervisor_running(folder)
+        or f"{start_command(Path(persistent_cluster_folder(str(folder))))} starts it"
     )
 
 
@@ -308,7 +317,7 @@ def _advice_if_supervisor_running(folder: Path) -> str | None:
 
     with suppress(OSError, Refused):
         if read_pid(folder / RUN_NAME / PID_FILE) is not None:
-            config, quoted = load(folder / FILE_NAME), shlex.quote(persistent_folder_of(str(folder)))
+            config, quoted = load(folder / FILE_NAME), shlex.quote(persistent_cluster_folder(str(folder)))
             for api in config.api:
                 if (config.path(config.run) / f"{api.name}{STOPPED_SUFFIX}").exists():
                     return f"{api.name} was stopped, and `trilith process start {api.name} --dir {quoted}` starts it"
@@ -332,7 +341,7 @@ def _endpoint_from_environment(*, must_exist: bool = True) -> tuple[str, str]:
         return "", ""
 
 
-def _refers_to_cluster(url: str, endpoint: str, config: Config) -> bool:
+def _url_refers_to_cluster(url: str, endpoint: str, config: Config) -> bool:
     """Return whether a URL refers to the local cluster at `endpoint`, through any of its hosts or domain names."""
     try:
         given = urlsplit(require_endpoint(url))
@@ -353,7 +362,7 @@ def _host_and_port(url: str) -> tuple[str | None, int]:
     return parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
 
 
-def local_root_access(config: Config, endpoint: str) -> ConnectionSettings:
+def local_root_connection_settings(config: Config, endpoint: str) -> ConnectionSettings:
     """Return the settings for connecting to a cluster on this machine with the root key.
 
     Raises Refused (NoKeys) if the root key is unusable, and Refused (BadCertificate) if the TLS certificate is.
@@ -399,7 +408,7 @@ def require_endpoints(text: str) -> list[str]:
     return endpoints
 
 
-def with_environment_keys(endpoint: str, source: str) -> ConnectionSettings:
+def settings_with_environment_keys(endpoint: str, source: str) -> ConnectionSettings:
     """Return the settings for one or several endpoints, with the keys from the environment.
 
     `source` says where the endpoint came from, for messages. An AWS profile is used only if AWS_PROFILE selects it,

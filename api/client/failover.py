@@ -32,7 +32,7 @@ def record_failure(server: Server) -> None:
     _failed_at[server] = time.monotonic()
 
 
-def connect_to_first_available(
+def connect_to_first_available_server(
     named: Iterable[Server], connect: Callable[[Server, float], socket.socket], timeout_s: float
 ) -> tuple[Server, socket.socket]:
     """Connect to the first server that accepts, and return it with the socket.

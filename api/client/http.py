@@ -27,7 +27,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from api.client.endpoint import ConnectionSettings, advice_for_unresponsive_cluster
-from api.client.failover import Server, connect_to_first_available, record_failure, set_send_timeout
+from api.client.failover import Server, connect_to_first_available_server, record_failure, set_send_timeout
 from api.client.signing import Signer
 from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.signatures import ENCRYPTED, SCHEME, TAG_BYTES, RequestKey
@@ -102,14 +102,14 @@ class Response:
         except ValueError:
             raise Corrupt("BadAnswer", "the response was changed on its way from the server") from None
 
-    def read_available(self) -> bytes:
+    def read_available_bytes(self) -> bytes:
         """Return the next bytes of a streamed body as soon as any arrive. Empty if the stream has ended or broken."""
         try:
             return self._response.read1(PIECE_BYTES)
         except (http.client.HTTPException, OSError):
             return b""
 
-    def read_prefix(self, bytes_max: int) -> bytes:
+    def read_start_of_body(self, bytes_max: int) -> bytes:
         """Return up to `bytes_max` bytes from the start of the body, or no bytes if reading fails."""
         try:
             return self._response.read(bytes_max)
@@ -290,7 +290,7 @@ class Client:
 
     def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
         """Back off before the next attempt."""
-        backoff_s = _BACKOFF.delay_after(attempt + 1)
+        backoff_s = _BACKOFF.delay_after_failures(attempt + 1)
         self._pause(backoff_s if retry_after_s is None else min(self.retry_after_s_max, retry_after_s))
 
     @property
@@ -361,7 +361,7 @@ class Client:
             # The connection cannot be reused, because either side may have unread bytes.
             if body is not None or not received.isclosed():
                 self.close()
-            if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt_to_refusal(
+            if sent.get("Authorization", "").startswith(SCHEME) and self._signer.adapt_to_refused_signature(
                 self.endpoint, response.headers
             ):
                 raise _SignerAdapted(refusal)
@@ -377,7 +377,7 @@ class Client:
     def tls_context(self) -> ssl.SSLContext:
         """Return the TLS context for a new HTTPS connection."""
         if self._access.certificate is not None:
-            return unverified_context()
+            return unverified_tls_context()
         try:
             return outbound_tls_context(self._access.ca_file)
         except OSError as error:
@@ -388,7 +388,7 @@ class Client:
     def error_from_response(self, method: str, target: str, response: Response) -> TrilithError:
         """Convert an error response to an exception. A body in none of Trilith's formats comes from a proxy or other
         server."""
-        raw = response.read_prefix(_ERROR_BYTES_MAX)
+        raw = response.read_start_of_body(_ERROR_BYTES_MAX)
         body: ErrorBody | None
         try:
             body = msgspec.json.decode(raw, type=ErrorBody)
@@ -428,13 +428,13 @@ class Client:
         named = [Server(url, *(proxy or _host_and_port(url))) for url in self._access.endpoints]
         self._connection = connection = http.client.HTTPConnection("")
         connection.auto_open = 0  # no automatic reconnect, because only `_connect` verifies the server
-        self._server, connection.sock = connect_to_first_available(named, self._connect, self._timeout_s)
+        self._server, connection.sock = connect_to_first_available_server(named, self._connect, self._timeout_s)
         self.endpoint = self._server.endpoint
         if self._connection is not connection:
             connection.close()
             raise ConnectionAbortedError("another thread has closed the client")
         if not (self._access.confirmed or self.endpoint in self._confirmed):
-            self._confirm_is_trilith(connection)
+            self._confirm_server_is_trilith(connection)
             return self._ensure_connected()  # the server may have closed the connection after its response
         return connection
 
@@ -456,7 +456,7 @@ class Client:
         if context is None:
             return connected
         secure = context.wrap_socket(connected, server_hostname=host)
-        if (known := self._access.certificate) is not None and not _has_same_key(
+        if (known := self._access.certificate) is not None and not _have_same_public_key(
             known, secure.getpeercert(True) or b""
         ):
             secure.close()
@@ -466,7 +466,7 @@ class Client:
             )
         return secure
 
-    def _confirm_is_trilith(self, connection: http.client.HTTPConnection) -> None:
+    def _confirm_server_is_trilith(self, connection: http.client.HTTPConnection) -> None:
         """Check with an unauthenticated request that the server is Trilith. Raises Refused (NotTrilith) otherwise."""
         connection.request("GET", "/", headers={"Host": self.host})
         response = connection.getresponse()
@@ -480,7 +480,7 @@ class Client:
         self._confirmed.add(self.endpoint)
 
 
-def unverified_context() -> ssl.SSLContext:
+def unverified_tls_context() -> ssl.SSLContext:
     """Return a TLS context that accepts any certificate, for a caller that verifies the certificate itself."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -488,7 +488,7 @@ def unverified_context() -> ssl.SSLContext:
     return context
 
 
-def _has_same_key(known: bytes, shown: bytes) -> bool:
+def _have_same_public_key(known: bytes, shown: bytes) -> bool:
     """Return whether two DER certificates have the same public key, as they do after a renewal during a command."""
     if known == shown:
         return True

@@ -20,7 +20,7 @@ from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, iter_pages
 from api.client.names import Name
-from api.client.parts import ATTEMPTS, JOBS, PartUploader, Upload, etag_of_parts, part_bytes_for, split_into_parts
+from api.client.parts import ATTEMPTS, JOBS, PartUploader, Upload, choose_part_size, etag_of_parts, split_into_parts
 from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import ProgressMeter
 from api.client.resume_state import ResumeFile, UploadState
@@ -62,10 +62,10 @@ def put_file(
 ) -> dict[str, Any]:
     """Upload a file: in parts if it is larger than LARGE_BYTES, and otherwise with a single request."""
     if file.is_file() and file.stat().st_size > LARGE_BYTES:
-        stored = put_parts(access, file, target, meter, headers, options, notify)
+        stored = upload_file_in_parts(access, file, target, meter, headers, options, notify)
         if stored["resumed_parts"] and _is_stored_object_unreadable(access, target):
             notify(f"the cluster has lost parts from the interrupted upload, so {file} was stored again")
-            return put_parts(access, file, target, meter, headers, options, notify)
+            return upload_file_in_parts(access, file, target, meter, headers, options, notify)
         return stored
     return objects.put_file(client, file, target, meter, headers)
 
@@ -76,7 +76,7 @@ def _is_stored_object_unreadable(access: ConnectionSettings, target: Name) -> bo
     return False
 
 
-def put_parts(
+def upload_file_in_parts(
     access: ConnectionSettings,
     file: Path,
     target: Name,
@@ -108,11 +108,11 @@ def put_parts(
             size=info.st_size,
             mtime_ns=info.st_mtime_ns,
             upload_id="",
-            part_bytes=part_bytes_for(info.st_size, options.part_bytes),
+            part_bytes=choose_part_size(info.st_size, options.part_bytes),
         )
         upload = None if resume_file is None else _find_resumable_upload(client, resume_file, target, state, options)
         if upload is None:
-            _require_quota(client, target, info.st_size)
+            _require_file_fits_quotas(client, target, info.st_size)
             upload = _begin_upload(client, target, described, state.part_bytes)
             if resume_file is not None and resumes:
                 resume_file.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
@@ -125,7 +125,7 @@ def put_parts(
             _refuse_changed_file(file, opened, info)
             stored = _complete_upload(client, upload, sender.etags)
         except BaseException as error:
-            if resumes and not _prevents_resume(error):
+            if resumes and not _error_prevents_resume(error):
                 notify(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
             else:
                 _abandon_upload(client, resume_file, upload, notify)
@@ -179,7 +179,7 @@ def _list_parts(client: Client, target: Name, upload_id: str) -> dict[int, PartE
     return None
 
 
-def _require_quota(client: Client, target: Name, size: int) -> None:
+def _require_file_fits_quotas(client: Client, target: Name, size: int) -> None:
     """Check that the file fits within all quotas. Raises Refused (QuotaExceeded) otherwise."""
     try:
         quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
@@ -217,7 +217,7 @@ def _refuse_changed_file(file: Path, opened: BinaryIO, before: os.stat_result) -
         raise Refused("FileChanged", f"{file} changed while it was being uploaded")
 
 
-def _prevents_resume(error: BaseException) -> bool:
+def _error_prevents_resume(error: BaseException) -> bool:
     return isinstance(error, Refused) and error.code in ("FileChanged", "QuotaExceeded")
 
 

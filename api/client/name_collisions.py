@@ -32,7 +32,7 @@ class NameCollisionGuard:
             path /= name
             first = self._claimed.get(composed := _to_nfc(str(path)))
             with suppress(PermissionError):  # a folder may be writable but not listable
-                if first != name and os.path.lexists(path) and not self._is_listed_as_spelled(path, first):
+                if first != name and os.path.lexists(path) and not self._is_path_listed_as_spelled(path, first):
                     raise Refused(
                         "UnsafeKey",
                         f"{path} exists in another spelling, which this file system treats as the same name; "
@@ -40,7 +40,7 @@ class NameCollisionGuard:
                     )
             self._claimed.setdefault(composed, name)
 
-    def _is_listed_as_spelled(self, path: Path, first: str | None) -> bool:
+    def _is_path_listed_as_spelled(self, path: Path, first: str | None) -> bool:
         """Return whether an existing path is listed under its own name, as opposed to being an alias of another file.
 
         `first` is the same name in another Unicode form, if an earlier key has claimed it. Without such a key, any

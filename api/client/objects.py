@@ -62,7 +62,9 @@ def _content_type_guesser() -> Callable[[str], tuple[str | None, str | None]]:
     return mimetypes.MimeTypes().guess_file_type if sys.platform == "win32" else mimetypes.guess_file_type
 
 
-def put_stream(client: Client, target: Name, meter: ProgressMeter, headers: dict[str, str]) -> dict[str, Any]:
+def upload_standard_input(
+    client: Client, target: Name, meter: ProgressMeter, headers: dict[str, str]
+) -> dict[str, Any]:
     """Upload standard input, whose length is unknown. The request is not retried."""
     client.calibrate_signer()
     meter.start(target.key, None)
@@ -124,7 +126,7 @@ def get_file(client: Client, source: Name, file: Path, meter: ProgressMeter) -> 
     return size
 
 
-def get_stream(client: Client, source: Name, meter: ProgressMeter) -> int:
+def download_to_standard_output(client: Client, source: Name, meter: ProgressMeter) -> int:
     """Download an object to standard output. A wrong checksum raises Corrupt only after the bytes were written."""
     size = _download(client, source, sys.stdout.buffer, meter)
     sys.stdout.buffer.flush()

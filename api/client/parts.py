@@ -58,7 +58,7 @@ class Upload:
     existing_parts: Mapping[int, PartEntry]
 
 
-def part_bytes_for(size: int, requested: int | None) -> int:
+def choose_part_size(size: int, requested: int | None) -> int:
     """Return the part size for a file of `size` bytes: `requested` if given, or else a default that suits the size.
 
     Raises Refused (InvalidArgument) if `requested` is outside the limits.

@@ -7,11 +7,11 @@ the cluster reports. A port is therefore used only after it has identified itsel
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from api.client.endpoint import ConnectionSettings, find_access, find_remote_access
+from api.client.endpoint import ConnectionSettings, find_connection_settings, find_remote_connection_settings
 from api.client.http import ATTEMPTS, Client, decode, http_status_of
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 
 _TIMEOUT_S = 20.0
 """The timeout for probing a port. It is needed because a firewall may silently drop the packets."""
@@ -25,36 +25,38 @@ _ADVICE = {
 }
 
 
-def find_operator_access(directory: str | None, endpoint: str | None) -> ConnectionSettings:
+def find_operator_port_settings(directory: str | None, endpoint: str | None) -> ConnectionSettings:
     """Return the connection settings for the operator port, given a command's `--dir` and `--endpoint`.
 
-    Raises the errors of `find_access` and `find_port`.
+    Raises the errors of `find_connection_settings` and `find_settings_for_port`.
     """
-    return find_remote_operator_access(directory, endpoint) or find_access(directory, None, operator=True)
+    return find_remote_operator_settings(directory, endpoint) or find_connection_settings(
+        directory, None, operator=True
+    )
 
 
-def find_remote_operator_access(directory: str | None, endpoint: str | None) -> ConnectionSettings | None:
+def find_remote_operator_settings(directory: str | None, endpoint: str | None) -> ConnectionSettings | None:
     """Return the connection settings for a remote operator port, or None if the command should use a local folder."""
-    remote = find_remote_access(directory, endpoint, operator=True)
-    return None if remote is None else find_port(remote, "operator")
+    remote = find_remote_connection_settings(directory, endpoint, operator=True)
+    return None if remote is None else find_settings_for_port(remote, "operator")
 
 
-def find_port(access: ConnectionSettings, wanted: PortName) -> ConnectionSettings:
+def find_settings_for_port(access: ConnectionSettings, wanted: PortName) -> ConnectionSettings:
     """Return the connection settings for the `wanted` port of the cluster that `access` reaches.
 
     A server that does not report its ports, such as an earlier release, is assumed to be the wanted port. Raises
     Unavailable (CannotConnect) if the given URL is down, and Unavailable (PortClosed) if the wanted port is
     unreachable.
     """
-    given = read_ports(access)
+    given = fetch_ports_document(access)
     if given is None:
         return access
     if given.serves == wanted:
         return replace(access, confirmed=True)
-    urls = [_with_port(url, given.numbers[wanted]) for url in access.endpoints]
+    urls = [_url_with_port(url, given.numbers[wanted]) for url in access.endpoints]
     other = replace(access, endpoint=urls[0], fallbacks=tuple(urls[1:]), confirmed=True)
     try:
-        found = read_ports(other, attempts=1)
+        found = fetch_ports_document(other, attempts=1)
     except TrilithError as error:
         reason = error.message
     else:
@@ -64,7 +66,7 @@ def find_port(access: ConnectionSettings, wanted: PortName) -> ConnectionSetting
     raise Unavailable("PortClosed", f"the {wanted} port is not open to this machine ({reason}). {_ADVICE[wanted]}")
 
 
-def read_ports(access: ConnectionSettings, attempts: int = ATTEMPTS) -> PortsDocument | None:
+def fetch_ports_document(access: ConnectionSettings, attempts: int = ATTEMPTS) -> PortsDocument | None:
     """Fetch the document in which a server describes its ports, or return None if it has none.
 
     Raises Unavailable if the server cannot be reached.
@@ -82,6 +84,6 @@ def read_ports(access: ConnectionSettings, attempts: int = ATTEMPTS) -> PortsDoc
         return None
 
 
-def _with_port(url: str, port: int) -> str:
+def _url_with_port(url: str, port: int) -> str:
     parts = urlsplit(url)
-    return f"{parts.scheme}://{join_listen(parts.hostname or '', port)}"
+    return f"{parts.scheme}://{format_listen_address(parts.hostname or '', port)}"

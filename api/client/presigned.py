@@ -5,7 +5,7 @@ from urllib.parse import quote, urlsplit
 
 from api.client.endpoint import ConnectionSettings
 from api.client.names import Name
-from api.protocols.s3.auth.signer import presign
+from api.protocols.s3.auth.signer import build_presigned_query
 from cluster.errors import Refused
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -38,7 +38,7 @@ def presigned_link(
     if name.version is not None:
         parameters["versionId"] = name.version
     path = f"/{quote(name.bucket, safe='')}/{quote(name.key, safe='/')}"
-    query = presign(access, method, host, path, parameters, now, expires_s)
+    query = build_presigned_query(access, method, host, path, parameters, now, expires_s)
     return f"{url.scheme}://{host}{_browser_safe_path(name)}?{query}"
 
 

@@ -50,19 +50,19 @@ def profile_name_from_option() -> str:
     return "" if context is None else context.find_root().params.get("profile") or ""
 
 
-def requested_name() -> str:
+def requested_profile_name() -> str:
     """Return the profile name that --profile or TRILITH_PROFILE selects, or the empty string."""
     return profile_name_from_option() or os.environ.get("TRILITH_PROFILE", "")
 
 
-def default_name() -> str:
+def default_profile_name() -> str:
     """Return the name of the default profile, for commands that specify no cluster, or the empty string."""
     with suppress(OSError, RuntimeError):  # a service account may have no home folder
         return (_profiles_folder() / "default").read_text("ascii", "replace").strip()
     return ""
 
 
-def set_default(name: str) -> None:
+def set_default_profile(name: str) -> None:
     """Make a profile the default. Raises Refused (BadName, NoProfile) if it cannot be read."""
     read(name)
     write_file(_profiles_folder() / "default", f"{name}\n".encode())
@@ -99,7 +99,7 @@ def remove(name: str) -> None:
     """
     if not profile_file(name).exists():
         raise _missing_profile_error(name)
-    if default_name() == name:
+    if default_profile_name() == name:
         (_profiles_folder() / "default").unlink()
     profile_file(name).unlink()
     ca_file(name).unlink(missing_ok=True)

@@ -25,7 +25,7 @@ def remove_objects(
     With `on_locked`, a locked version is reported to that callback and does not stop the others.
     """
     for batch in batched(names, OPERATIONS_MAX, strict=False):
-        if len(batch) > 1 and _remove_in_transaction(client, batch, bypass=bypass):
+        if len(batch) > 1 and _remove_objects_in_transaction(client, batch, bypass=bypass):
             yield from batch
             continue
         for name in batch:
@@ -39,7 +39,7 @@ def remove_objects(
                 yield name
 
 
-def _remove_in_transaction(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
+def _remove_objects_in_transaction(client: Client, names: Iterable[Name], *, bypass: bool) -> bool:
     """Delete all names in one transaction.
 
     Returns False, and deletes nothing, if one name is refused or the cluster is too old for transactions.

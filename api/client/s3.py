@@ -86,7 +86,7 @@ class S3Client(Client):
 
         The error's detail has the `method`, and any `reason`, `lock`, `region` and `endpoint` from the response.
         """
-        raw = response.read_prefix(_ERROR_BYTES_MAX)
+        raw = response.read_start_of_body(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, guess_root_element(raw))
             node = node.find("Error") or node  # IAM wraps the error in another element

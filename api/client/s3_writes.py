@@ -122,13 +122,13 @@ def lock_from_headers(headers: Message) -> Lock:
     return Lock(Retention("GOVERNANCE" if mode == "GOVERNANCE" else "COMPLIANCE", until_ms), hold)
 
 
-def unexpired_lock(lock: Lock, now_ms: float) -> Lock:
+def unexpired_object_lock(lock: Lock, now_ms: float) -> Lock:
     """Return the parts of an object lock that still apply to a new copy: an unexpired retention, and an active hold."""
     lasts = lock.retention is not None and lock.retention.until_ms > now_ms + _RETENTION_MS_MIN
     return Lock(lock.retention if lasts else None, lock.hold or None)
 
 
-def strengthen_lock(
+def strengthen_object_lock(
     client: S3Client,
     path: str,
     version_query: dict[str, str],
@@ -144,7 +144,7 @@ def strengthen_lock(
     refused retention leaves the copy protected.
     """
     now_ms = time.time() * 1000
-    old, new = (unexpired_lock(lock, now_ms).retention for lock in (current, wanted))
+    old, new = (unexpired_object_lock(lock, now_ms).retention for lock in (current, wanted))
     if old is not None and new is not None:
         new = Retention(old.mode if old.mode == "COMPLIANCE" else new.mode, max(old.until_ms, new.until_ms))
     changes_hold = wanted.hold not in (None, bool(current.hold))

@@ -31,7 +31,7 @@ def search_objects(client: Client, name: Name, wanted: Filter) -> Iterator[Searc
             raise
         if wanted.tags or wanted.metadata:
             raise Refused("LevelTooLow", "a search by tags or metadata needs a newer Trilith on all hosts") from None
-        accepts = FilterMatcher(wanted).accepts_entry
+        accepts = FilterMatcher(wanted).accepts_key_size_time_and_type
         for listed in list_object_pages(client, name):
             found = [
                 one

@@ -44,7 +44,7 @@ class Signer:
         sent["Authorization"] = claim.authorization(claim.signature(access.secret_key, method, target, sent))
         return sent, key if content == "encrypted" else None
 
-    def adapt_to_refusal(self, endpoint: str, refusal: Message) -> bool:
+    def adapt_to_refused_signature(self, endpoint: str, refusal: Message) -> bool:
         """Adjust the clock offset or the authentication scheme from a refusal's headers. Return whether to retry.
 
         Raises Refused (EarlierRelease) if the server needs the secret key itself, and sending it would be unsafe.

@@ -11,12 +11,12 @@ from cluster.text import parse_size
 _PLACEHOLDER = r"\$\{\w+(:?[-?][^}]*)?\}|\$\([A-Za-z][\w ./-]*\)|\{\{ ?[\w.].*\}\}|\A(\$[A-Z][A-Z0-9_]*|%[A-Z_]+%)\Z"
 
 
-def has_placeholder(text: str) -> bool:
+def has_unexpanded_variable(text: str) -> bool:
     """Return whether text contains an unexpanded shell, compose or template variable. `${account}` does not count."""
     return bool(re.search(_PLACEHOLDER, text.replace("${account}", "")))
 
 
-def size_warning(text: str) -> str:
+def size_unit_warning(text: str) -> str:
     if not (size := parse_size(text)):
         return ""
     if re.search(r"[KMGT]i?b\Z", text):

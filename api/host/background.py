@@ -13,7 +13,7 @@ from typing import IO
 
 import trio
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host.folders.folder_set import HANG_TIMEOUT_S
@@ -26,21 +26,21 @@ from cluster.identity import file_version
 from cluster.limits import MIB, Timings
 from cluster.local.address import find_local_address_and_nodes
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
-from cluster.local.exits import exits_within
+from cluster.local.exits import wait_for_external_process_exit
 from cluster.local.hosts import is_reachable_by_other_hosts, own_host_address, read_address_change
 from cluster.local.listed_hosts import AUTOJOIN_FILE
 from cluster.local.public import has_own_client_facing_ca, name_constraint_advice
-from cluster.local.role_logs import parse_last_line
+from cluster.local.role_logs import parse_last_log_line
 from cluster.local.stderr_echo import DETACHED_VARIABLE
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, STOP_FORCED, already_running_error
-from cluster.process import ExternalProcess, find_process, read_pid
-from cluster.work_folder import is_supervised, persistent_folder_of, work_folder_if_running
+from cluster.process import ExternalProcess, find_process_by_pid_file, read_pid
+from cluster.work_folder import has_running_supervisor, persistent_cluster_folder, work_folder_if_running
 
 _STATUS_TIMEOUT_S = 10.0  # how long `trilith down` waits for the cluster status
 _UNKNOWN_IMPACT_WARNING = "it is not known whether the cluster can keep working without this host"
 
 
-def start_detached(spec: HostSpec) -> None:
+def start_supervisor_detached(spec: HostSpec) -> None:
     """Start the supervisor in a new session, and wait for its endpoints file. Ctrl-C during the wait terminates it.
 
     Raises CalledProcessError with the supervisor's output if the supervisor exits. Raises Refused (AlreadyRunning) if
@@ -49,7 +49,7 @@ def start_detached(spec: HostSpec) -> None:
     folder = spec.folder
     spec = replace(spec, apply_file=spec.apply_file or os.environ.get(APPLY_VARIABLE) or None)
     # Refuse now, before the output file of a running supervisor is overwritten.
-    if is_supervised(work_folder_if_running(folder)):
+    if has_running_supervisor(work_folder_if_running(folder)):
         raise already_running_error(folder)
     with _open_output_file(folder) as sink:
         process = subprocess.Popen(  # noqa: S603 - runs Trilith itself
@@ -91,7 +91,7 @@ def _open_output_file(folder: Path) -> IO[bytes]:
     return tempfile.TemporaryFile()
 
 
-def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
+def change_host_address(folder: Path, new: str | None, peers: tuple[str, ...], *, detach: bool) -> bool:
     """Record a new address for this host, or new addresses of its peers, if any are given.
 
     If the host is running, wait until it has restarted with the new addresses, and return True. Raises Refused if
@@ -132,18 +132,18 @@ def change_address(folder: Path, new: str | None, peers: tuple[str, ...], *, det
     return False
 
 
-def refuse_if_running(folder: Path) -> None:
+def refuse_if_cluster_running(folder: Path) -> None:
     """Check that the cluster is not running.
 
     Raises Refused (AlreadyRunning) otherwise, with a message that points to the command that adds a disk to a running
     cluster.
     """
-    if is_supervised(work_folder_if_running(folder)):
+    if has_running_supervisor(work_folder_if_running(folder)):
         error = already_running_error(folder)
         raise Refused(error.code, f"{error.message}; to add a disk to a running cluster, use `trilith disk add`")
 
 
-def warning_before_stop(folder: Path) -> str:
+def warning_before_host_stop(folder: Path) -> str:
     """Return a warning if the rest of the cluster needs this host, or else the empty string.
 
     A cluster without a leader serves nothing anyway, so it gets no warning.
@@ -154,11 +154,12 @@ def warning_before_stop(folder: Path) -> str:
 
     try:
         with Client(
-            local_root_access(load(folder / FILE_NAME), read_endpoints(folder).operator), timeout_s=_STATUS_TIMEOUT_S
+            local_root_connection_settings(load(folder / FILE_NAME), read_endpoints(folder).operator),
+            timeout_s=_STATUS_TIMEOUT_S,
         ) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except (TrilithError, OSError):
-        return _UNKNOWN_IMPACT_WARNING if is_supervised(work_folder_if_running(folder)) else ""
+        return _UNKNOWN_IMPACT_WARNING if has_running_supervisor(work_folder_if_running(folder)) else ""
     if len(facts.hosts) == 1 or facts.leader is None:
         return ""
     if (host := facts.own_host) is None or host.needed is None:
@@ -173,13 +174,15 @@ def stop_cluster(folder: Path) -> str:
     that did not shut down cleanly. Raises Unavailable (StillRunning) if the supervisor does not exit, or cannot be
     reached.
     """
-    if (supervisor := find_process(pid_file := _wait_for_pid_file(folder))) is None:
+    if (supervisor := find_process_by_pid_file(pid_file := _wait_for_pid_file(folder))) is None:
         return ""
     timeout_s, autojoin = 3 * _shutdown_timeout_s(folder) + 10, _find_autojoin_process(folder)
-    with _collect_forced_stops(logs := Path(persistent_folder_of(str(pid_file.parent.parent)), RUN_NAME)) as forced:
+    with _collect_killed_process_names(
+        logs := Path(persistent_cluster_folder(str(pid_file.parent.parent)), RUN_NAME)
+    ) as forced:
         supervisor.send_signal(signal.SIGTERM)
         for name, process in (("the supervisor", supervisor), ("`trilith autojoin`", autojoin)):
-            if process is not None and not trio.run(exits_within, process, timeout_s):
+            if process is not None and not trio.run(wait_for_external_process_exit, process, timeout_s):
                 raise Unavailable("StillRunning", f"{name} has not exited after {timeout_s:.0f} s; see {logs}")
     for name in forced:
         print_message(f"warning: {name} did not shut down cleanly, and was killed; see {logs / name}.log")
@@ -190,12 +193,12 @@ def stop_cluster(folder: Path) -> str:
 
 def _find_autojoin_process(folder: Path) -> ExternalProcess | None:
     with contextlib.suppress(OSError):  # the drive has failed
-        return find_process(folder / RUN_NAME / AUTOJOIN_FILE)
+        return find_process_by_pid_file(folder / RUN_NAME / AUTOJOIN_FILE)
     return None
 
 
 @contextlib.contextmanager
-def _collect_forced_stops(logs: Path) -> Iterator[list[str]]:
+def _collect_killed_process_names(logs: Path) -> Iterator[list[str]]:
     """Yield a list that, after the context exits, names the processes that had to be killed during the context.
 
     The names come from the supervisor's log, so the list stays empty if the drive of that log is not writable.
@@ -206,7 +209,7 @@ def _collect_forced_stops(logs: Path) -> Iterator[list[str]]:
     yield names
     with contextlib.suppress(OSError), (logs / LOG_FILE).open("rb") as log:
         log.seek(size)
-        names += [str(one["node"]) for one in map(parse_last_line, log) if one.get("event") == STOP_FORCED]
+        names += [str(one["node"]) for one in map(parse_last_log_line, log) if one.get("event") == STOP_FORCED]
 
 
 def _wait_for_pid_file(folder: Path) -> Path:
@@ -215,7 +218,9 @@ def _wait_for_pid_file(folder: Path) -> Path:
     A supervisor locks its folder a moment before it writes that file, so wait for the file if the folder is locked.
     """
     deadline = time.monotonic() + 2 * HANG_TIMEOUT_S
-    while is_supervised(live := work_folder_if_running(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None:
+    while (
+        has_running_supervisor(live := work_folder_if_running(folder)) and read_pid(live / RUN_NAME / PID_FILE) is None
+    ):
         if time.monotonic() > deadline:
             cause = "it runs in another container or on another host, or it is still starting and waiting for a drive"
             raise Unavailable("StillRunning", f"a process uses {folder}, and cannot be stopped from here: {cause}")

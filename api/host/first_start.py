@@ -22,7 +22,13 @@ from cluster.local.public import CA_URL_PATH, CERTIFICATE, certificate_names, ha
 from cluster.local.restored import refuse_unfinished_recovery
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock
 from cluster.local.takeover import refuse_minio_data
-from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen, wildcard_address
+from cluster.ports import (
+    format_listen_address,
+    is_loopback,
+    listens_on_all_addresses,
+    parse_listen_address,
+    wildcard_address,
+)
 from cluster.text import decode_json
 
 ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
@@ -96,7 +102,7 @@ def public_endpoint(config: Config, host: str) -> str:
     """Return the HTTPS URL of the object port at the address `host`, or "" if `s3.public_listen` is not set."""
     if not config.api or not config.s3.public_listen:
         return ""
-    return f"https://{join_listen(host, _object_port(config))}"
+    return f"https://{format_listen_address(host, _object_port(config))}"
 
 
 def _object_port(config: Config) -> int:
@@ -104,7 +110,7 @@ def _object_port(config: Config) -> int:
     port."""
     with suppress(TrilithError, OSError):
         return urlsplit(read_endpoints(Path(config.base)).object).port or 0
-    return parse_listen(config.api[0].object_listen)[1]
+    return parse_listen_address(config.api[0].object_listen)[1]
 
 
 def is_private_server(config: Config) -> bool:
@@ -122,14 +128,14 @@ def https_settings(config: Config, host: str) -> dict[str, object]:
     If `trilith server` serves the console to other machines, the settings enable HTTPS for the console too.
     """
     values: dict[str, object] = {"s3.public_listen": wildcard_address(host)}
-    if plain_port_warning(config):
+    if plain_http_warning(config):
         with suppress(Unavailable):
             if listens_on_all_addresses(urlsplit(read_endpoints(Path(config.base)).operator).port or 0):
                 values["s3.public_operator"] = True
     return values
 
 
-def plain_port_warning(config: Config) -> str:
+def plain_http_warning(config: Config) -> str:
     """Return a warning if HTTPS is being enabled while `trilith server` serves plain HTTP to other machines, or else
     "".
 
@@ -155,7 +161,7 @@ def stale_url_advice(config: Config, gone: Collection[str], host: str) -> str:
     )
 
 
-def _name_in_certificate(folder: Path) -> str:
+def _host_name_in_certificate(folder: Path) -> str:
     """Return a host name that clients can verify against this host's certificate.
 
     This is the machine's host name if the certificate lists it, and otherwise the certificate's first name, as in a
@@ -168,13 +174,13 @@ def _name_in_certificate(folder: Path) -> str:
     return own if own in names or not names else names[0]
 
 
-def advice_for_clients(config: Config, host: str) -> str:
+def client_connection_instructions(config: Config, host: str) -> str:
     """Return instructions that say where clients connect, and how they get the cluster's CA certificate.
 
     The result is empty if the host does not serve other machines. `host` is this host's address, if it has one.
     """
     url, folder = config.s3.public_url, config.path(config.identity.tls)
-    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _name_in_certificate(folder))):
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or _host_name_in_certificate(folder))):
         return ""
     lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
     if has_own_client_facing_ca(folder):

@@ -15,7 +15,7 @@ from typing import Any, Literal
 import trio
 from msgspec.structs import replace
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host import readiness
@@ -35,9 +35,9 @@ from cluster.local.stderr_echo import BackgroundWriter
 from cluster.local.supervisor import LOG_FILE, RUN_NAME, Supervisor
 from cluster.local.systemd import notify
 from cluster.local.takeover import enclosing_minio_folder
-from cluster.log import configure, redirect_to_file
-from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
-from cluster.process import release_memory
+from cluster.log import configure, redirect_log_to_file
+from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
+from cluster.process import release_freed_memory
 
 READY_TIMEOUT_S = 120.0  # a slower start prints a warning, but continues
 _STATUS_TIMEOUT_S = 5.0  # timeout of one status request
@@ -104,7 +104,7 @@ class _HostAddress:
     def _record_failure(self, cause: str) -> None:
         self._failure = cause
 
-    async def wait_changed(self) -> None:
+    async def wait_for_address_change(self) -> None:
         """Wait until a command has recorded a new address for this host, or until the host has its lost address
         again."""
         # Poll for address changes even on a single machine, because the cluster may open to other hosts later.
@@ -116,7 +116,7 @@ class _HostAddress:
             ):
                 return
 
-    def with_pending_address(self, found: NotReadyReasons | str | None) -> NotReadyReasons | str | None:
+    def readiness_with_pending_address(self, found: NotReadyReasons | str | None) -> NotReadyReasons | str | None:
         """Return the readiness result `found`, extended by an address change that the cluster has not stored yet.
 
         A host is not ready until the cluster has stored its address.
@@ -160,7 +160,7 @@ async def run_nodes(
     failure: TrilithError | None = None
     must_move = False
     with trio.open_signal_receiver(
-        *_handled_signals(is_server=folders.is_server and not config.is_taking_over)
+        *_handled_signals(is_server=folders.is_server and not config.is_minio_takeover_unfinished)
     ) as signals:
         async with _supervisor_log(config), trio.open_nursery() as draining, supervisor.running():
             async with trio.open_nursery() as nursery:
@@ -175,7 +175,7 @@ async def run_nodes(
 
                 async def restart() -> None:
                     nonlocal again
-                    await own.wait_changed()
+                    await own.wait_for_address_change()
                     again = True
                     nursery.cancel_scope.cancel()
 
@@ -200,7 +200,7 @@ async def run_nodes(
                 else "to apply the host's address"
             )
             again = again and not received
-            if not config.is_taking_over:
+            if not config.is_minio_takeover_unfinished:
                 print_message(f"restarting {reason}" if again else "stopping")
             if not again:
                 notify("STOPPING=1")
@@ -211,7 +211,7 @@ async def run_nodes(
                     print_message(f"{signal.Signals(number).name}: still stopping")
 
             draining.start_soon(drain)
-            await supervisor.stop_all()
+            await supervisor.stop_all_nodes()
             draining.cancel_scope.cancel()
     if failure is not None:
         raise failure
@@ -228,11 +228,11 @@ def _handled_signals(*, is_server: bool) -> list[signal.Signals]:
 @contextlib.asynccontextmanager
 async def _supervisor_log(config: Config) -> AsyncIterator[None]:
     pipe = LogPipe()
-    async with pipe.forwarding_to_file(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
+    async with pipe.forwarding_output_to_file(lambda: Path(config.home, RUN_NAME, LOG_FILE)):
         # The file descriptor is already open, so this does not block.
         with open(pipe.open(), "w", closefd=False) as file:  # noqa: ASYNC230
             configure("supervisor", "supervisor")
-            redirect_to_file(file)
+            redirect_log_to_file(file)
             yield
 
 
@@ -253,7 +253,7 @@ async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddr
         if config.api and {api.name for api in config.api} <= supervisor.stopped_node_names:
             raise Unavailable("StartFailed", f"no API process can run; see above, and the logs in {logs}")
         found, timeout_s = await _check_readiness(supervisor, config, own.left_out)
-        if not isinstance(found := own.with_pending_address(found), str):
+        if not isinstance(found := own.readiness_with_pending_address(found), str):
             waits_since = min(waits_since, trio.current_time())
             if trio.current_time() >= waits_since + timeout_s:
                 break
@@ -265,11 +265,11 @@ async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddr
     await run_startup_steps(found)
     starting.unlink(missing_ok=True)
     _report_readiness(supervisor, found, config)
-    release_memory()
+    release_freed_memory()
     while found is not None:
         await trio.sleep(_RECHECK_S)
         latest, _ = await _check_readiness(supervisor, config, own.left_out)
-        if not isinstance(latest := own.with_pending_address(latest), str) and latest != found:
+        if not isinstance(latest := own.readiness_with_pending_address(latest), str) and latest != found:
             await run_startup_steps(found := latest)
             with contextlib.suppress(OSError):  # a full disk or a closed terminal must not stop a running cluster
                 _report_readiness(supervisor, found, config)
@@ -291,7 +291,9 @@ async def _check_readiness(
 
     def request_status() -> readiness.StatusJson:
         # Read the root key for each check: a host that was down may receive a new root key while it starts.
-        with Client(local_root_access(config, supervisor.endpoints.operator), timeout_s=_STATUS_TIMEOUT_S) as client:
+        with Client(
+            local_root_connection_settings(config, supervisor.endpoints.operator), timeout_s=_STATUS_TIMEOUT_S
+        ) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
 
     try:
@@ -340,20 +342,24 @@ def display_object_url(config: Config, url: str) -> str:
 
     `s3.public_listen` opens the port to other machines, but only with TLS.
     """
-    return _with_public_port(config, config.api[0].object_listen, url)
+    return _url_with_public_port(config, config.api[0].object_listen, url)
 
 
 def display_operator_url(config: Config, url: str) -> str:
     """Return the URL of the operator port as it is shown to the user."""
     return (
-        _with_public_port(config, config.api[0].operator_listen, url)
+        _url_with_public_port(config, config.api[0].operator_listen, url)
         if config.s3.public_operator
         else display_listen_url(url)
     )
 
 
-def _with_public_port(config: Config, listen: str, url: str) -> str:
-    if config.s3.public_listen and not is_loopback(config.s3.public_listen) and is_loopback(parse_listen(listen)[0]):
+def _url_with_public_port(config: Config, listen: str, url: str) -> str:
+    if (
+        config.s3.public_listen
+        and not is_loopback(config.s3.public_listen)
+        and is_loopback(parse_listen_address(listen)[0])
+    ):
         return f"{url} (HTTPS for other machines)"
     return display_listen_url(url)
 
@@ -364,10 +370,10 @@ def display_listen_url(url: str) -> str:
     That file has a loopback address even for a port that listens on all addresses.
     """
     scheme, _, listen = url.partition("://")
-    host, port = parse_listen(listen)
+    host, port = parse_listen_address(listen)
     if not is_loopback(host) or not listens_on_all_addresses(port):
         return url
-    return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
+    return f"{scheme}://{format_listen_address('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
 
 
 def ready_message(
@@ -393,7 +399,7 @@ def _shortest_path_form(path: str) -> str:
     return min(os.path.relpath(path), path, key=len)
 
 
-def check_startable(cluster_config: Config, config: Config) -> None:
+def check_host_can_start(cluster_config: Config, config: Config) -> None:
     """Check that the configuration has an API process, and that this host has nodes and valid keys.
 
     `config` lists this host's nodes, and `cluster_config` the nodes of all hosts. Raises Refused if the check fails.
@@ -410,5 +416,5 @@ def check_startable(cluster_config: Config, config: Config) -> None:
             f"set its `host` in {FILE_NAME} to this host's name",
         )
     if config.api:
-        local_root_access(config, "http:")  # only checks that the root key can be read
+        local_root_connection_settings(config, "http:")  # only checks that the root key can be read
         read_cluster_key(config.path(config.identity.cluster_key))

@@ -20,7 +20,7 @@ from metaraft.members.folders import lock_journal, move_folder_aside, read_folde
 from metaraft.storage.filesystem import disable_copy_on_write
 
 
-def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
+def spread_members_over_folders(config: Config, folders: tuple[str, ...]) -> Config:
     """Move each of this host's members into the one of `folders` that has the fewest members.
 
     Returns the new configuration. Raises Refused (AlreadyRunning, FolderNotEmpty) if a member is running or its new
@@ -35,7 +35,7 @@ def spread_members(config: Config, folders: tuple[str, ...]) -> Config:
     return config
 
 
-def separate_members(config: Config, folders: Sequence[Path]) -> Config:
+def move_members_to_separate_folders(config: Config, folders: Sequence[Path]) -> Config:
     """If two members of a server share a folder, as after a recovery, move one of them into a folder without a member.
 
     Raises Refused (AlreadyRunning, FolderNotEmpty) if the member is running or its new path is taken, and OSError if

@@ -13,7 +13,7 @@ from api.steward.host_sync.new_address import publish_address_change
 from api.steward.host_sync.registration import own_peer_check
 from cluster.config import ChunkdConfig, Config, TcpAddress, parse_address
 from cluster.errors import Refused, TrilithError
-from cluster.identity import choose_operator_node, operator_identity
+from cluster.identity import choose_node_identity_to_borrow, operator_identity
 from cluster.local.address import (
     Server,
     apply_address_change,
@@ -70,7 +70,7 @@ def record_address_change(config: Config, new: str | None, peers: tuple[str, ...
     leaving = {old, *before.leaving} - {new, ""}
     if new != old:
         _validate_new_address(config, old, new, servers)
-        _update_other_members(config, servers)
+        _update_remote_member_addresses(config, servers)
     clients = [node.name for nodes in (config.api, config.steward) for node in nodes]
     keyed = [name for name in clients if config.path(f"{config.identity.tls}/{name}.key").exists()]
     change = AddressChange(
@@ -125,7 +125,7 @@ def _validate_new_address(config: Config, old: str, new: str, servers: list[Serv
             f"the cluster has another host at {new}. Give this host an unused address. Or first change the address of "
             "the other host, and start this host once without --address, so that it receives that change",
         )
-    if isinstance(config.node_named(choose_operator_node(config)), ChunkdConfig):
+    if isinstance(config.node_named(choose_node_identity_to_borrow(config)), ChunkdConfig):
         raise Refused(
             "BadAddress",
             "this host runs only chunk daemons, whose keys are not allowed to change addresses; "
@@ -146,7 +146,7 @@ async def _node_responds(config: Config, node: Server) -> bool:
     return False
 
 
-def _update_other_members(config: Config, servers: list[Server]) -> None:
+def _update_remote_member_addresses(config: Config, servers: list[Server]) -> None:
     """Write the current addresses of other hosts' members to the configuration.
 
     Otherwise the configuration might still list one of them at the address that this host takes over.

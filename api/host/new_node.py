@@ -28,11 +28,11 @@ from cluster.config import (
     parse_address,
 )
 from cluster.errors import Refused
-from cluster.identity import make_node_certificate, uses_tcp
+from cluster.identity import any_node_uses_tcp, make_node_certificate
 from cluster.local.create import socket_folder
 from cluster.local.hosts import local_nodes_only, moved_member_address
 from cluster.local.sections import add_chunkd_section
-from cluster.local.weights import drive_bytes, weight_for_size
+from cluster.local.weights import file_system_size_bytes, placement_weight_for_size
 from cluster.ports import free_loopback_ports, free_node_ports, is_address_in_use, routable_host_of
 from cluster.twin_files import has_format_file
 
@@ -69,8 +69,8 @@ def plan_chunk_daemon(
     local = local_nodes_only(config)
     neighbours = _local_storage_nodes(config)
     if weight is None:
-        scale = scale or [(one.weight, drive_bytes(config.path(one.directory))) for one in local.chunkd]
-        weight = weight_for_size(drive_bytes(config.path(directory or name)), scale)
+        scale = scale or [(one.weight, file_system_size_bytes(config.path(one.directory))) for one in local.chunkd]
+        weight = placement_weight_for_size(file_system_size_bytes(config.path(directory or name)), scale)
     node = ChunkdConfig(
         name=name,
         disk_id=secrets.token_hex(16),
@@ -79,7 +79,7 @@ def plan_chunk_daemon(
         host=neighbours[0].host if neighbours else "localhost",
         weight=weight,
     )
-    own, dialled = free_addresses(config, name) if listen is None else (listen, "")
+    own, dialled = choose_free_node_addresses(config, name) if listen is None else (listen, "")
     node = msgspec.structs.replace(node, listen=own, dial=dialled)
     node = msgspec.structs.replace(node, zone=_default_zone(config, local, node, zones or {}) if zone is None else zone)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*config.chunkd, node)))
@@ -88,12 +88,12 @@ def plan_chunk_daemon(
     endpoint = parse_address(own, config.base)
     if isinstance(endpoint, TcpAddress) and not endpoint.port:
         raise Refused("BadAddress", f"{own} has no port; specify one, so that other nodes can connect to {name}")
-    if isinstance(endpoint, TcpAddress) and not uses_tcp(config):
+    if isinstance(endpoint, TcpAddress) and not any_node_uses_tcp(config):
         raise Refused("BadAddress", "this cluster was created with --transport unix, and has no keys for TCP")
     return node
 
 
-def free_addresses(config: Config, name: str) -> tuple[str, str]:
+def choose_free_node_addresses(config: Config, name: str) -> tuple[str, str]:
     """Choose free `listen` and `dial` addresses for a new node on this host.
 
     Raises Refused: BadAddress if the host has no node to copy the address from, and NoFreePorts if no port is free.
@@ -103,15 +103,15 @@ def free_addresses(config: Config, name: str) -> tuple[str, str]:
             "BadAddress",
             "this host has no member or chunk daemon yet whose address could be used; specify --socket tcp:HOST:PORT",
         )
-    return _choose_addresses(config, neighbours, name)
+    return _choose_node_addresses(config, neighbours, name)
 
 
 def _local_storage_nodes(config: Config) -> list[MemberConfig | ChunkdConfig]:
     local = local_nodes_only(config)
-    return [*local.chunkd, *(_with_current_address(config, node) for node in local.member)]
+    return [*local.chunkd, *(_member_with_current_address(config, node) for node in local.member)]
 
 
-def _with_current_address(config: Config, node: MemberConfig) -> MemberConfig:
+def _member_with_current_address(config: Config, node: MemberConfig) -> MemberConfig:
     """Return the configuration of a local member with its current address, which differs from cluster.toml if it has
     moved."""
     moved = moved_member_address(config, node)
@@ -134,13 +134,15 @@ def _default_zone(config: Config, local: Config, node: ChunkdConfig, registered:
     return host or node.host
 
 
-def _choose_addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str) -> tuple[str, str]:
+def _choose_node_addresses(
+    config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str
+) -> tuple[str, str]:
     """Choose the `listen` and `dial` addresses of a new node on the same host as the `neighbours`."""
     neighbour = neighbours[0]
     listen = parse_address(neighbour.listen, config.base)
     # A single-machine cluster that was later opened to other hosts.
     if _external_host(config, neighbour) and not routable_host_of(listen):
-        return _choose_addresses(
+        return _choose_node_addresses(
             config, [msgspec.structs.replace(one, listen=one.dial or one.listen, dial="") for one in neighbours], name
         )
     if isinstance(listen, UnixAddress):
@@ -159,7 +161,7 @@ def _choose_addresses(config: Config, neighbours: Sequence[MemberConfig | Chunkd
     )
 
 
-def has_disk(config: Config, node: ChunkdConfig) -> bool:
+def is_folder_formatted_as_disk(config: Config, node: ChunkdConfig) -> bool:
     """Return whether the folder of a planned node is already formatted as a disk."""
     return has_format_file(config.path(node.directory))
 
@@ -175,14 +177,14 @@ def add_node(
     Raises Refused (NoAuthority, PrepareFailed, DiskInUse, BadConfig) if one of these steps is not possible, and
     Unavailable (ConfigInUse) if another command is editing cluster.toml.
     """
-    claim_folder(config, node, in_use, only_check=True)
-    if uses_tcp(config):
+    format_folder_as_disk(config, node, in_use, only_check=True)
+    if any_node_uses_tcp(config):
         _issue_certificate(config, node.name)
-    node = msgspec.structs.replace(node, disk_id=claim_folder(config, node, in_use))
+    node = msgspec.structs.replace(node, disk_id=format_folder_as_disk(config, node, in_use))
     return add_chunkd_section(config.base, node), node
 
 
-def claim_folder(
+def format_folder_as_disk(
     config: Config, node: ChunkdConfig, in_use: Mapping[str, str] | None, *, only_check: bool = False
 ) -> str:
     """Format the folder of a planned node as its disk, and return the disk id.

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME
-from cluster.local.accounts import started_as_root
-from cluster.local.owner import act_as_owner
+from cluster.local.accounts import was_command_started_as_root
+from cluster.local.owner import act_as_cluster_owner
 from cluster.local.waiting import refuse_if_autojoin_waiting
 
 
@@ -19,13 +19,13 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     permanently. Raises Refused: WrongOwner or BadFolder if the owner cannot use a folder, and AlreadyRunning if
     `autojoin` is waiting in the folder.
     """
-    act_as_owner(folder := spec.folder, starts=True)
+    act_as_cluster_owner(folder := spec.folder, starts=True)
     refuse_if_autojoin_waiting(folder)
     # A host that already has a cluster must start even if some of its drives are missing.
     is_repeated = serves and os.path.exists(folder / FILE_NAME)
     for named in (*(() if is_repeated else spec.disks), *spec.member_dir):
-        prepare_folder(folder, Path(named))
-    if started_as_root():
+        make_folder_writable_for_cluster(folder, Path(named))
+    if was_command_started_as_root():
         from cluster.local.sudo import (  # imported late, to save the supervisor's memory
             drop_root_permanently,
             readable_input_path,
@@ -41,15 +41,15 @@ def start_as_owner(spec: HostSpec, *, serves: bool = False) -> HostSpec:
     return spec
 
 
-def prepare_folder(cluster: Path, folder: Path, *, plan: bool = False) -> None:
+def make_folder_writable_for_cluster(cluster: Path, folder: Path, *, plan: bool = False) -> None:
     """Make sure that the processes of the cluster in the folder `cluster` can write to a folder that the user has
     specified.
 
     With `plan`, nothing is changed. Raises Refused (BadFolder, WrongOwner) or OSError if they cannot.
     """
-    from cluster.local.services import refuse_outside_sandbox  # imported late, to save the supervisor's memory
+    from cluster.local.services import refuse_folder_outside_sandbox  # imported late, to save the supervisor's memory
     from cluster.local.sudo import give_folder_to_owner
 
-    refuse_outside_sandbox(cluster, folder)
+    refuse_folder_outside_sandbox(cluster, folder)
     if not plan:
         give_folder_to_owner(folder)

@@ -104,7 +104,7 @@ def find_not_ready_reasons(
     if not nodes and not cluster:
         return (
             NotReadyReasons(True, {}, HOSTS_JOINING_MESSAGE, waits_for_hosts=True)
-            if _is_waiting_for_joins(facts)
+            if _is_waiting_for_hosts_to_join(facts)
             else None
         )
     reads = any(map(_serves_reads, facts["chunkds"]))
@@ -159,7 +159,7 @@ def _is_cluster_forming(facts: StatusJson) -> bool:
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
 
 
-def _is_waiting_for_joins(facts: StatusJson) -> bool:
+def _is_waiting_for_hosts_to_join(facts: StatusJson) -> bool:
     """Return whether a host is joining, or is listed for `autojoin` and has not joined yet.
 
     This is detected by a temporary (`passing`) status finding about hosts that has no `cause`. The only other temporary

@@ -10,7 +10,7 @@ import trio
 
 from api.client.terminal import print_message
 from api.core.data.nodes import Nodes
-from api.core.data.worker_reports import ClusterWorkers, read_workers
+from api.core.data.worker_reports import ClusterWorkerStates, read_workers
 from api.host.session import run_with_cluster
 from api.steward.host_sync.restart_order import ROUND_S, STALLED_S
 from cluster.config import Config
@@ -49,7 +49,7 @@ class RestartWaiter:
             print_message("each process will use the change after its next start")
             return
         print_message("waiting until the API processes use the change; they restart one after another if they must")
-        found = run_with_cluster(self._config, self._poll_until_applied)
+        found = run_with_cluster(self._config, self._poll_until_settings_applied)
         if found.unsupervised:
             print_message(
                 f"the change is not yet in use by {', '.join(sorted(found.unsupervised))}: restart them yourself, "
@@ -61,7 +61,7 @@ class RestartWaiter:
                 "restarts"
             )
 
-    async def _poll_until_applied(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkers:
+    async def _poll_until_settings_applied(self, _meta: MetaClient, nodes: Nodes) -> ClusterWorkerStates:
         began = trio.current_time()
         deadline, done = began + STALLED_S, set[str]()
         while True:
@@ -83,7 +83,7 @@ class RestartWaiter:
             await trio.sleep(ROUND_S)
 
 
-def _is_done_restarting(found: ClusterWorkers, name: str, changed_at: float) -> bool:
+def _is_done_restarting(found: ClusterWorkerStates, name: str, changed_at: float) -> bool:
     """Return whether there is no need to wait for a process any longer.
 
     That is the case if the process is serving, and either uses the change or cannot restart or report automatically.

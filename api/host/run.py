@@ -19,7 +19,7 @@ import trio
 from api.client import known_clusters
 from api.client.terminal import print_message
 from api.host import foreground
-from api.host.first_start import advice_for_clients, create_cluster_in_locked_folders, read_root_key
+from api.host.first_start import client_connection_instructions, create_cluster_in_locked_folders, read_root_key
 from api.host.folders.folder_set import FolderSet
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, Config, load, role_of
@@ -27,7 +27,7 @@ from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.identity import read_credentials
 from cluster.installed import VersionReplaced, restart_on_version_change
 from cluster.local.address import address_change_advice, apply_address_change
-from cluster.local.api_processes import adjust_api_count
+from cluster.local.api_processes import adjust_api_process_count
 from cluster.local.create import STEWARD_NAME, require_shared_mmap
 from cluster.local.endpoints import Endpoints
 from cluster.local.first_layout import record_creating_command
@@ -37,18 +37,18 @@ from cluster.local.hosts import (
     local_nodes_only,
     own_host_address,
     pending_address_change,
-    record_folder_location,
+    record_cluster_folder_path,
     refuse_copied_folder,
 )
 from cluster.local.owner import refuse_root_owned_files
 from cluster.local.restored import JOINING_FILE, refuse_unfinished_recovery
-from cluster.local.stderr_echo import unblock_stderr
+from cluster.local.stderr_echo import make_stderr_nonblocking
 from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor
 from cluster.local.takeover import refuse_start_if_minio_data_unverified, refuse_unfinished_takeover
 from cluster.local.waiting import refuse_if_autojoin_waiting
 from cluster.machine import memory_limit
 from cluster.memory import STARTED_SHARE, describe_memory_shortage, idle_memory_bytes
-from cluster.ports import StartupListenSocket, join_listen, parse_listen, reserved_ports
+from cluster.ports import StartupListenSocket, format_listen_address, parse_listen_address, reserved_ports
 from cluster.process import EXTRAS_VARIABLE
 from cluster.tasks import leaf_exceptions
 from cluster.work_folder import is_work_folder
@@ -67,9 +67,9 @@ def run_host(
     spec do not allow the start, and Unavailable if the host cannot serve.
     """
     if spec.apply_file:
-        steps = [*steps, partial(apply_at_start, spec.apply_file)]
+        steps = [*steps, partial(apply_declarations_at_start, spec.apply_file)]
     with open_folders(spec) if folders is None else contextlib.nullcontext(folders) as opened:
-        return _run_with_restarts(spec, opened, steps, early or StartupListenSocket())
+        return _run_nodes_with_restarts(spec, opened, steps, early or StartupListenSocket())
 
 
 @contextlib.contextmanager
@@ -81,14 +81,14 @@ def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = 
     """
     # A server's paths are not resolved, because a drive may hang.
     paths = spec.folders if spec.is_server else [spec.folder.resolve()]
-    with FolderSet(paths, is_server=spec.is_server, check=partial(_check_folder, spec)) as folders:
+    with FolderSet(paths, is_server=spec.is_server, check=partial(_require_startable_folder, spec)) as folders:
         folders.open(
             partial(create, folders) if create else partial(create_cluster_in_locked_folders, spec, forks=True)
         )
         yield folders
 
 
-def apply_at_start(file: str, config: Config, endpoints: Endpoints) -> None:
+def apply_declarations_at_start(file: str, config: Config, endpoints: Endpoints) -> None:
     """Apply a `trilith apply` file in a child process, which prints the outcome.
 
     In the supervisor itself, the imports would permanently use megabytes of memory. Raises Refused (NotApplied) if the
@@ -99,7 +99,7 @@ def apply_at_start(file: str, config: Config, endpoints: Endpoints) -> None:
         raise Refused("NotApplied", f"{file} could not be applied; see above")
 
 
-def _check_folder(spec: HostSpec, folder: Path) -> None:
+def _require_startable_folder(spec: HostSpec, folder: Path) -> None:
     """Check that a host may start from this folder.
 
     Raises Refused if root, another start or an unfinished recovery has left the folder unusable, or if the folder is a
@@ -126,7 +126,7 @@ def _check_folder(spec: HostSpec, folder: Path) -> None:
 
 
 @restart_on_version_change()
-def _run_with_restarts(
+def _run_nodes_with_restarts(
     spec: HostSpec, folders: FolderSet, steps: Sequence[foreground.StartupStep], early: StartupListenSocket
 ) -> foreground.NextAction:
     """Run the host's nodes, and restart them when the host gets another address or must switch to a work folder."""
@@ -136,7 +136,7 @@ def _run_with_restarts(
             # The root key file may have been deleted since the first start.
             is_first, spec = False, replace(spec, root_key_file=None)
             folders.refresh()
-            if not is_work_folder(folders.base) and not folders.can_run_in_place():
+            if not is_work_folder(folders.base) and not folders.can_run_without_work_folder():
                 folders.use_work_folder()
             (folders.base / RUN_NAME / PID_FILE).touch()  # commands detect the restart by this file's modification time
     finally:
@@ -179,16 +179,16 @@ def _run_nodes_once(
     os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
     refuse_unfinished_takeover(cluster_config)
     # Start no steward during a takeover from MinIO: it would expire objects, which a repeated import would miss.
-    if cluster_config.is_taking_over:
+    if cluster_config.is_minio_takeover_unfinished:
         config = replace(config, steward=())
     if advice := address_change_advice(cluster_config):
         print_message(advice)
-    if warning := cluster_config.sign_in_warning:
+    if warning := cluster_config.insecure_sign_in_warning:
         print_message(f"warning: {warning}")
-    foreground.check_startable(cluster_config, config)
-    _check_memory(config)
+    foreground.check_host_can_start(cluster_config, config)
+    _check_memory_limit(config)
     if not folders.keeps_copies:  # only for `trilith up`; a server uses just the folders that it is given
-        record_folder_location(cluster_config)
+        record_cluster_folder_path(cluster_config)
     with contextlib.suppress(OSError):  # a host must also start on a full drive
         record_creating_command(cluster_config)
     known_clusters.remember_cluster(folders.home, [one.path for one in folders.folders])
@@ -200,19 +200,21 @@ def _run_nodes_once(
         print_message(_missing_steward_advice(cluster_config))
     with reserved_ports(config.api, early) as ports, foreground.socket_folders(config):
         listening = tuple(replace(api, object_listen=ports[api.name][0]) for api in config.api)
-        if for_clients := advice_for_clients(replace(cluster_config, api=listening), own_host_address(cluster_config)):
+        if for_clients := client_connection_instructions(
+            replace(cluster_config, api=listening), own_host_address(cluster_config)
+        ):
             print_message(for_clients)
         supervisor = Supervisor(config, say=print_message, ports=ports, early=early)
         if forks:
             supervisor.fork_children()
-        unblock_stderr()  # must run after the nodes are forked, because it starts threads
+        make_stderr_nonblocking()  # must run after the nodes are forked, because it starts threads
         try:
             return trio.run(foreground.run_nodes, supervisor, cluster_config, config, folders, change, steps)
         except* (OSError, TrilithError) as errors:
             raise next(leaf_exceptions(errors)) from errors
 
 
-def _check_memory(config: Config) -> None:
+def _check_memory_limit(config: Config) -> None:
     """Warn if the memory limit is low. Raises Refused (TooLittleMemory) if it is too low for the processes to start."""
     limit, roles = memory_limit(), [role_of(node) for node in config.nodes]
     if limit is not None and (text := describe_memory_shortage(limit, roles)):
@@ -240,18 +242,20 @@ def _load_config_for_spec(folder: Path, spec: HostSpec, *, follows_load: bool) -
     config = _add_chunk_daemons(load(folder / FILE_NAME), spec.chunkds)
     _check_creation_options(config, spec)
     if spec.member_dir:
-        from api.host.member_dirs import spread_members  # imported late, to save megabytes of the supervisor's memory
+        from api.host.member_dirs import (
+            spread_members_over_folders,  # imported late, to save megabytes of the supervisor's memory
+        )
 
-        config = spread_members(config, spec.member_dir)
+        config = spread_members_over_folders(config, spec.member_dir)
     members = len(config.member)
-    first = len(config.first_incarnations)  # a system service keeps passing the --members of its first start
+    first = len(config.founding_member_incarnations)  # a system service keeps passing the --members of its first start
     if spec.members not in (None, members, first):
         hint = "use `trilith member add` or `trilith member remove` to change the number"
         raise Refused("ShapeFixed", f"this cluster has --members {members}, not the requested {spec.members}; {hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if spec.transport not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}, which cannot be changed")
-    config = adjust_api_count(config, spec.apis, follows_load=follows_load)
+    config = adjust_api_process_count(config, spec.apis, follows_load=follows_load)
     apis = tuple(
         replace(
             api,
@@ -321,5 +325,5 @@ def _add_chunk_daemons(config: Config, count: int | None) -> Config:
 
 
 def _override_listen_address(configured: str, host: str | None, port: int | None) -> str:
-    old_host, old_port = parse_listen(configured)
-    return join_listen(old_host if host is None else host, old_port if port is None else port)
+    old_host, old_port = parse_listen_address(configured)
+    return format_listen_address(old_host if host is None else host, old_port if port is None else port)

@@ -10,10 +10,10 @@ from api.client.terminal import print_message
 from api.core.data.nodes import Nodes
 from api.host.restarts import RestartWaiter
 from api.host.session import run_with_cluster
-from api.steward.host_sync.items import read_item, write_items
+from api.steward.host_sync.items import read_shared_item, write_shared_items
 from api.steward.host_sync.registration import SyncState, own_peer_check, read_sync_state, register_keys, require_ca_key
 from api.steward.host_sync.sharing import (
-    apply_locally_and_defer,
+    apply_locally_and_share_later,
     apply_shared_items,
     decrypt_shared_items,
     hosts_not_up_to_date,
@@ -22,7 +22,7 @@ from api.steward.host_sync.sharing import (
 )
 from cluster.config import Config
 from cluster.errors import OutcomeUnknown, Unavailable
-from cluster.identity import make_node_certificate, uses_tcp
+from cluster.identity import any_node_uses_tcp, make_node_certificate
 from cluster.local.hosts import local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
 from cluster.node_keys.registry import Registry
@@ -54,7 +54,7 @@ class ChangePublisher:
         self.late_hosts: list[str] = []
         self._late_nodes = set[str]()
         self._late_host_runs = False
-        if uses_tcp(config):
+        if any_node_uses_tcp(config):
             try:
                 run_with_cluster(
                     msgspec.structs.replace(config, chunkd=()), partial(self._sync_from_cluster, needs_all=needs_all)
@@ -75,9 +75,9 @@ class ChangePublisher:
         if self.is_shared:
             run_with_cluster(self._config, partial(self._publish, items))
         elif self._is_deferred:
-            apply_locally_and_defer(self._config, items)
+            apply_locally_and_share_later(self._config, items)
         else:
-            write_items(self._config, items)
+            write_shared_items(self._config, items)
 
     def publish_local_files(self, name: str) -> None:
         """Publish this host's files of the shared item `name`, such as a key or a certificate, to all hosts, and wait
@@ -86,7 +86,7 @@ class ChangePublisher:
         Raises Unavailable (KeysNotLoaded) if a process does not load them in time. The errors of the metadata client
         propagate.
         """
-        self.publish({name: read_item(self._config, name)})
+        self.publish({name: read_shared_item(self._config, name)})
         wait_until_keys_loaded(self._config)
 
     def report_late_hosts(self) -> None:
@@ -157,7 +157,7 @@ class ChangePublisher:
             await trio.sleep(_POLL_S)
 
 
-def certify_node(config: Config, name: str, role: str, *, renew: bool = False) -> None:
+def create_node_certificate(config: Config, name: str, role: str, *, renew: bool = False) -> None:
     """Create the key and certificate of a node in this host's `tls` folder, unless they exist, and register the key.
 
     `renew` replaces existing files. Raises Refused (BadName, NoAuthority) if the name is invalid or this host lacks the
@@ -204,6 +204,6 @@ def _has_other_hosts(config: Config) -> bool:
 
 def _are_all_hosts_down(synced: SyncState, hosts: list[str], nodes: Nodes) -> bool:
     """Return whether all these hosts are down: each has a disk that does not respond, and no disk that responds."""
-    down, up = {*nodes.names_not_up()}, {node.name for node in nodes.up()}
+    down, up = {*nodes.names_of_daemons_not_up()}, {node.name for node in nodes.up()}
     names = [{entry.key.name for entry in synced.registry.active if entry.host == host} for host in hosts]
     return all(theirs & down and not theirs & up for theirs in names)

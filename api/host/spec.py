@@ -10,7 +10,7 @@ from typing import Literal, Self
 
 import msgspec
 
-from cluster.local.api_processes import default_api_count
+from cluster.local.api_processes import default_api_process_count
 from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
 from cluster.ports import require_reachable_name
@@ -80,7 +80,7 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return ClusterOptions(
             members=self.members or members,
             chunkds=len(disks) or self.chunkds or (1 if self.address else chunkds),
-            apis=self.apis or (1 if self.is_server else default_api_count()),
+            apis=self.apis or (1 if self.is_server else default_api_process_count()),
             copies=self.copies,
             transport="tcp" if self.address else self.transport or ClusterOptions.transport,
             listen=self.listen or ClusterOptions.listen,

@@ -19,7 +19,7 @@ _CONNECTIONS_MAX = 256  # additional connections wait in the kernel
 _CONNECTION_TIMEOUT_S = 10.0
 
 
-async def serve_while_waiting(
+async def serve_503_while_waiting(
     bound: socket.socket, reason: Callable[[], str], retry_s: int, tls: ssl.SSLContext | None = None
 ) -> None:
     """Answer requests on a listening socket with 503 and the current `reason` until cancelled, and then close the

@@ -24,7 +24,7 @@ from api.core.access.check import Check
 from api.core.access.identities import principal_with_policies
 from api.core.access.new_policies import parse_new_policy
 from api.core.access.policies.actions import ACTIONS, PAST_ACTIONS, action_for_operation, expand_action_pattern_strictly
-from api.core.access.policies.condition_keys import provider_name
+from api.core.access.policies.condition_keys import oidc_provider_name
 from api.core.access.policies.decision import Caller
 from api.core.access.policies.document import Policy, parse
 from api.core.access.policies.faults import PolicyFault
@@ -57,14 +57,14 @@ from metaraft.protocol.iam.queries import (
 
 def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
     """Return the routes that validate policies and explain authorization decisions."""
-    providers = [provider_name(each.issuer) for each in issuers]
+    providers = [oidc_provider_name(each.issuer) for each in issuers]
     blueprint = Blueprint("access", __name__, url_prefix="/access")
 
     @blueprint.post("/check")
     @described(action="trilith:ReadUsers", body=dict[str, Any], returns=PolicyChecked, query=("bucket", "kind"))
     async def check_policy() -> ResponseReturnValue:
         """Validate the policy in the request body as a user policy, a bucket policy, or the trust policy of a role."""
-        call, query, document = request.call(), request.parameters("bucket", "kind"), await _read_policy_body()
+        call, query, document = request.call(), request.parameters("bucket", "kind"), await _read_policy_from_body()
         kind = _policy_kind(query)
         if kind == "bucket":
             policy = await access.check_policy(query["bucket"], document, call, request.context())
@@ -87,7 +87,7 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         own = {name: value for name, value in query.items() if ":" not in name}
         reject_unknown_parameters(own, "user", "access_key", "action", "resource")
         check = _build_authorization_check(own.get("action", ""), own.get("resource", ""), request.context(conditions))
-        document = await _read_policy_body()
+        document = await _read_policy_from_body()
         policy = parse(document, "bucket", check.bucket) if document else None
         caller, remark = (
             await _caller_for_user(meta, own, call)
@@ -102,7 +102,7 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
     return blueprint
 
 
-async def _read_policy_body() -> bytes:
+async def _read_policy_from_body() -> bytes:
     return await read_small_body(request.message, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
 
 

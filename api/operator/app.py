@@ -14,7 +14,7 @@ from api.core.access.bearer import Authenticator
 from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart_response
 from api.protocols.rest.errors import error_response, no_route_error
 from api.runtime.http.messages import Request
-from api.runtime.openapi.operations import ANY_KEY, operation_of
+from api.runtime.openapi.operations import ANY_KEY, openapi_operation_of
 from cluster.errors import TrilithError
 
 type RoutePrefixes = dict[bytes, tuple[bytes, ...]]
@@ -66,7 +66,7 @@ def operator_app(
             return
         request.principal, request.message, request.key = await authenticator.authenticate_request(message)
         request.principal.add_to_log_fields(message.notes)
-        operation = operation_of(app.view_functions.get(request.endpoint or ""))
+        operation = openapi_operation_of(app.view_functions.get(request.endpoint or ""))
         action = "" if operation is None else operation.action
         if action != ANY_KEY or request.principal.kind == "anonymous":
             await administrators.require(action, request.call(), request.context())

@@ -12,14 +12,14 @@ from api.operator.users import begin_request, read_body
 from api.protocols.origin.addresses import (
     ORIGINS_MAX,
     ObjectPortListener,
-    certificate_to_trust,
+    certificate_for_edge_to_trust,
     origin_urls_for_token,
     validate_origin_url,
 )
 from api.protocols.origin.edge_status import describe_edges
 from api.protocols.origin.registry import read_edges
 from api.protocols.origin.schema import EdgeAdded, EdgeList, NewEdge
-from api.protocols.origin.token import EdgeToken, hash_secret, new_secret
+from api.protocols.origin.token import EdgeToken, hash_secret, new_edge_secret
 from api.runtime.openapi.operations import described
 from cluster.config import Config
 from cluster.errors import Refused
@@ -76,7 +76,7 @@ def edges_blueprint(
             facts = await status()
             hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
             origins, is_fixed = await trio.to_thread.run_sync(origin_urls_for_token, own, hosts)
-        certificates = await trio.to_thread.run_sync(certificate_to_trust, own.ca_certificate or own.chain)
-        return EdgeToken(body.name, new_secret(), origins, certificates, is_fixed)
+        certificates = await trio.to_thread.run_sync(certificate_for_edge_to_trust, own.ca_certificate or own.chain)
+        return EdgeToken(body.name, new_edge_secret(), origins, certificates, is_fixed)
 
     return blueprint

@@ -11,12 +11,12 @@ from contextlib import suppress
 import msgspec
 import trio
 
-from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
+from api.core.operations.bucket_pages import read_all_buckets, usage_by_bucket_name
 from api.operator.best_effort_file import BestEffortJsonFile
 from api.operator.schema import GrowthFacts, StatusFacts
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.idle import is_asleep
+from cluster.idle import is_avoiding_drive_access
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import ListBuckets
 
@@ -58,28 +58,28 @@ class GrowthTracker:
         self._latest: UsageSample | None = None
         self._due_at = -math.inf
 
-    async def maybe_sample(self, facts: StatusFacts) -> None:
+    async def sample_space_usage_if_due(self, facts: StatusFacts) -> None:
         """Sample the cluster's space usage if a sample is due and all disks have reported their space. Never raises."""
         space, is_complete = facts.capacity, facts.leader and all(one.bytes_total for one in facts.chunkds)
         if space is None or not is_complete or trio.current_time() < self._due_at:
             return
         with suppress(TrilithError):
-            if self._latest and is_asleep():
+            if self._latest and is_avoiding_drive_access():
                 sizes = self._latest.buckets
             else:
-                usages = usage_by_name(await read_all_buckets(self._meta.read, ListBuckets(with_usage=True)))
+                usages = usage_by_bucket_name(await read_all_buckets(self._meta.read, ListBuckets(with_usage=True)))
                 sizes = {name: usage.bytes for name, usage in usages.items()}
             self._due_at = trio.current_time() + SAMPLE_S
             largest = dict(heapq.nlargest(BUCKETS_MAX, sizes.items(), key=lambda pair: pair[1]))
             sample = UsageSample(time.time(), space.bytes_total, space.bytes_total - space.bytes_free, largest)
             self._kept, self._latest = samples_to_retain(self._kept or await self._file.read() or [], sample), sample
-            if sample is not self._kept[0] and not is_asleep():
+            if sample is not self._kept[0] and not is_avoiding_drive_access():
                 await self._file.write(self._kept)
 
     def facts(self, free_bytes: int | None) -> GrowthFacts | None:
         """Return the growth rate of the used space and the forecast of when the drives will be full, or None until
         there are two samples."""
-        return None if self._latest is None else growth_between(self._kept[0], self._latest, free_bytes)
+        return None if self._latest is None else growth_between_samples(self._kept[0], self._latest, free_bytes)
 
 
 def samples_to_retain(kept: list[UsageSample], new: UsageSample) -> list[UsageSample]:
@@ -93,7 +93,7 @@ def samples_to_retain(kept: list[UsageSample], new: UsageSample) -> list[UsageSa
     )
 
 
-def growth_between(old: UsageSample, new: UsageSample, free_bytes: int | None) -> GrowthFacts | None:
+def growth_between_samples(old: UsageSample, new: UsageSample, free_bytes: int | None) -> GrowthFacts | None:
     """Return the growth of the used space between two samples, or None if they are less than `SAMPLE_S` apart."""
     if (span_s := new.at_s - old.at_s) < SAMPLE_S:
         return None

@@ -103,11 +103,11 @@ class PortApp(QuartTrio):
 class HostChecks(Protocol):
     """The health checks that need the state of all hosts. `api.operator.status.host_checks` implements them."""
 
-    async def why_not_ok(self) -> str | None: ...
+    async def why_cluster_is_not_ok(self) -> str | None: ...
 
-    async def may_stop(self) -> bool: ...
+    async def can_host_stop_safely(self) -> bool: ...
 
-    async def why_catching_up(self) -> str | None: ...
+    async def why_host_is_not_caught_up(self) -> str | None: ...
 
 
 class HealthChecker:
@@ -144,10 +144,10 @@ class HealthChecker:
         if reason := public_port_error(self._nodes.workers, "object"):
             return f"the port for other machines is closed ({reason.partition(':')[0]})"
         if check == "status":
-            return await self.host.why_not_ok()
+            return await self.host.why_cluster_is_not_ok()
         if check == "ready" and not self._process.bucket_made.is_set():
             return "this process has not reached a quorum of members since it started"
-        found = await self._read_space_cached()
+        found = await self._read_disks_cached()
         if isinstance(found, str):
             return found
         if check == "read":
@@ -162,7 +162,7 @@ class HealthChecker:
                 self._refusal = await self._meta.leader_refusal_code()
             return f"the metadata members do not accept writes ({self._refusal})" if self._refusal else None
 
-    async def _read_space_cached(self) -> SpaceInfo | str:
+    async def _read_disks_cached(self) -> SpaceInfo | str:
         """Return the registered disks, cached for `CACHE_S`, or the reason why the metadata is unavailable."""
         async with self._lock:
             if (now := trio.current_time()) - self._read_at > CACHE_S:
@@ -188,11 +188,11 @@ def health_blueprint(
         try:
             messages.parse_headers(request.scope["headers"])  # refuses ambiguous headers, as all other routes do
             if check in ("cluster", "read") and request.args.get("maintenance") == "true":
-                code, reason = 412, None if await health.host.may_stop() else _CANNOT_STOP_REASON
+                code, reason = 412, None if await health.host.can_host_stop_safely() else _CANNOT_STOP_REASON
             else:
                 code, reason = 503, await health.failure_reason(check)
                 if reason is None and check == "read" and request.args.get("caught-up") == "true":
-                    reason = await health.host.why_catching_up()
+                    reason = await health.host.why_host_is_not_caught_up()
             if reason:
                 found = messages.Response(code, (("x-unhealthy", reason), ("retry-after", "1")))
         except TrilithError as error:

@@ -15,7 +15,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.operator.schema import RepairFacts, StatusFacts
 from api.runtime.openapi.operations import described
-from cluster.idle import idle_since, sleep_while_idle
+from cluster.idle import process_idle_since, sleep_while_idle
 
 POLL_INTERVAL_S = 5
 """The interval at which the cluster status is polled for events. Each poll costs one call to each member and one
@@ -81,7 +81,7 @@ class History:
         self._is_repairing = False
         self._repair_totals: tuple[int, int] | None = None
 
-    def recent(self) -> list[Event]:
+    def recent_events(self) -> list[Event]:
         """Return the recent events, newest first."""
         return list(self._recent)
 
@@ -92,13 +92,13 @@ class History:
             await sleep_while_idle(POLL_INTERVAL_S)
             while self._may_skip_poll(polled_at):
                 await sleep_while_idle(0)
-            await self.poll()
+            await self.poll_status_for_events()
 
     def _may_skip_poll(self, polled_at: float) -> bool:
-        is_current = max(idle_since(), trio.current_time() - IDLE_POLL_INTERVAL_S) < polled_at
+        is_current = max(process_idle_since(), trio.current_time() - IDLE_POLL_INTERVAL_S) < polled_at
         return is_current and self._health == "ok" and self._is_settled()
 
-    async def poll(self) -> None:
+    async def poll_status_for_events(self) -> None:
         """Read the status, and record an event for each change since the previous poll.
 
         The first poll records only node faults.
@@ -149,7 +149,7 @@ def history_blueprint(events: History, process: str) -> Blueprint:
     @blueprint.get("/events<subpath:_ignored>")
     @described(action="trilith:ReadStatus")
     async def recent(_ignored: str) -> ResponseReturnValue:
-        return {"process": process, "events": events.recent()}
+        return {"process": process, "events": events.recent_events()}
 
     return blueprint
 

@@ -31,7 +31,7 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     @described(action="trilith:ReadNamedKeys", returns=NamedKeyList)
     async def list_named_keys() -> ResponseReturnValue:
         """List all named keys, and what uses each key."""
-        return jsonify(await keys.show_all(begin_request("kms:ListKeys"))), NO_STORE
+        return jsonify(await keys.show_all_keys(begin_request("kms:ListKeys"))), NO_STORE
 
     @blueprint.post("/kms")
     @described(action="trilith:ManageNamedKeys", body=NewKeyBody, returns=NamedKeyEntry, status=201)

@@ -7,7 +7,7 @@ from quart import Blueprint, Quart, ResponseReturnValue, current_app, jsonify
 
 from api.protocols.rest.schema import ErrorBody
 from api.runtime.openapi.document import Json, Route, build_document
-from api.runtime.openapi.operations import ANY_KEY, described, operation_of
+from api.runtime.openapi.operations import ANY_KEY, described, openapi_operation_of
 
 _API_DESCRIPTION = "The API for administering a Trilith cluster. It is served on the operator port, by default 9001."
 
@@ -42,7 +42,7 @@ def _build_openapi_document(app: Quart) -> Json:
             ),
         )
         for rule in app.url_map.iter_rules()
-        if (operation := operation_of(app.view_functions[rule.endpoint])) is not None
+        if (operation := openapi_operation_of(app.view_functions[rule.endpoint])) is not None
         for method in sorted(rule.methods or ())
     ]
     return build_document("Trilith operator API", _API_DESCRIPTION, routes, ErrorBody)

@@ -9,7 +9,7 @@ import trio
 from api.operator.schema import ApiFacts
 from api.runtime.http.ports import PortName
 from cluster.config import ApiConfig
-from cluster.ports import parse_listen
+from cluster.ports import parse_listen_address
 
 
 class ApiProcessState:
@@ -18,8 +18,8 @@ class ApiProcessState:
     def __init__(self, node: ApiConfig, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
         self.name = node.name
         self.ports: dict[PortName, int] = {
-            "object": parse_listen(node.object_listen)[1],
-            "operator": parse_listen(node.operator_listen)[1],
+            "object": parse_listen_address(node.object_listen)[1],
+            "operator": parse_listen_address(node.operator_listen)[1],
         }
         """The port numbers of this process. Until the ports are open, these are the configured numbers."""
         self.since = time.monotonic()

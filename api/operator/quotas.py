@@ -6,7 +6,7 @@ from api.core.operations.quotas import Quotas
 from api.operator.adapter import NO_STORE
 from api.operator.users import begin_request, read_body
 from api.protocols.rest.descriptions import quota_entry, rate_limits
-from api.protocols.rest.quotas import build_quota_command, build_rates_command
+from api.protocols.rest.quotas import build_quota_command, build_rate_limits_command
 from api.protocols.rest.schema import QuotaChange, QuotaList, RateLimits
 from api.runtime.openapi.operations import described
 from cluster.limits import Limits
@@ -34,15 +34,17 @@ def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
     @described(action="trilith:ReadUsers", returns=RateLimits)
     async def get_user_rate_limits(name: str) -> ResponseReturnValue:
         """Return the rate limits of a user."""
-        return jsonify(rate_limits(await quotas.rates_of_user(name, begin_request("admin:GetRateLimits")))), NO_STORE
+        return jsonify(
+            rate_limits(await quotas.rate_limits_of_user(name, begin_request("admin:GetRateLimits")))
+        ), NO_STORE
 
     @blueprint.put("/users/<name:name>/limits")
     @described(action="trilith:ManageQuotas", body=RateLimits, returns=RateLimits)
     async def change_user_rate_limits(name: str) -> ResponseReturnValue:
         """Change the rate limits that are specified in the body. A null value removes a limit."""
         call, body = begin_request("admin:SetRateLimits"), await read_body(RateLimits, limits)
-        await quotas.set(build_rates_command("user", name, body), call)
-        return jsonify(rate_limits(await quotas.rates_of_user(name, call))), NO_STORE
+        await quotas.set(build_rate_limits_command("user", name, body), call)
+        return jsonify(rate_limits(await quotas.rate_limits_of_user(name, call))), NO_STORE
 
     async def quota_response(user: str, deadline: float) -> ResponseReturnValue:
         found = [quota for quota in await quotas.list(deadline) if (quota.kind, quota.name) == ("user", user)]

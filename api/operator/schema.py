@@ -560,7 +560,7 @@ class StatusFacts(msgspec.Struct):
     * `bucket_copies` lists each replica count that a bucket uses, including for small objects in erasure-coded buckets.
     * `protection` is None while the metadata is unavailable.
     * `notes` contain information for administrators that does not affect the state.
-    * `clock_unconfirmed_s` is `Clock.unconfirmed_ms` in seconds.
+    * `clock_unconfirmed_s` is `Clock.unconfirmed_wall_offset_ms` in seconds.
     * `backups` is None below feature level 4.
     * `paused` is true for a restored cluster until it is resumed.
     """

@@ -33,7 +33,7 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
     @described(action="trilith:ReadTargets", returns=TargetList)
     async def list_targets() -> ResponseReturnValue:
         """List all targets, with the delivery lag of each bucket."""
-        return jsonify(TargetList(await targets.list_entries(begin_request("admin:ListTargets")))), NO_STORE
+        return jsonify(TargetList(await targets.list_target_entries(begin_request("admin:ListTargets")))), NO_STORE
 
     @blueprint.post("/targets")
     @described(action="trilith:ManageTargets", body=NewTarget, returns=TargetEntry, status=201)

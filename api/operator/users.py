@@ -29,7 +29,7 @@ from api.core.access.identities import user_arn
 from api.core.access.permissions import POLICY_NAME, Grant, Permissions, merge_grants, parse_permissions_policy
 from api.core.operations.commits import read
 from api.core.operations.quotas import all_quotas
-from api.core.operations.users import NewKey, NewUser, Users
+from api.core.operations.users import NewAccessKeyParameters, NewUser, Users
 from api.operator.adapter import NO_STORE, request
 from api.operator.schema import (
     DetailedUserEntry,
@@ -221,13 +221,13 @@ def _requested_grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
     return (*first, *(body.grants or ()))
 
 
-def _new_key(body: KeyBody, permissions: Permissions | None) -> NewKey:
+def _new_key(body: KeyBody, permissions: Permissions | None) -> NewAccessKeyParameters:
     if body.policy is not None and permissions is not None:
         raise Refused(
             "InvalidArgument", "a key can be restricted either by buckets and permissions or by a policy, not both"
         )
     policy = "" if body.policy is None else msgspec.json.encode(body.policy).decode()
-    return NewKey(
+    return NewAccessKeyParameters(
         body.access_key,
         body.secret_key,
         _parse_expiry_ms(body.expires),
@@ -254,7 +254,7 @@ def _parse_expiry_ms(text: str | None) -> int:
 
 
 def _key_added_response(
-    key: Credentials, new: NewKey, permissions: Permissions | None, **fields: str | None
+    key: Credentials, new: NewAccessKeyParameters, permissions: Permissions | None, **fields: str | None
 ) -> ResponseReturnValue:
     """Build the 201 response for a new access key. It contains the secret only if the server generated it."""
     added = KeyAdded(

@@ -16,7 +16,7 @@ from cluster.errors import Refused
 from cluster.exit_codes import RoleExit
 from cluster.identity import load_identity
 from cluster.log import get_logger
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 from cluster.process import initialize_node
 
 
@@ -29,7 +29,7 @@ def main() -> RoleExit:
     log = get_logger("steward")
     try:
         config = load(arguments.config)
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
         node = config.node_named(arguments.node)
         if not isinstance(node, StewardConfig):
             raise Refused("BadConfig", f"{node.name} is not a steward; see [[steward]] in {arguments.config}")

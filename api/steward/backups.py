@@ -64,11 +64,11 @@ class ScheduledBackups:
             is_idle = record.running is None and record.destination not in self._busy
             if is_idle and record.due_ms is not None and record.due_ms <= found.now_ms:
                 self._busy.add(record.destination)
-                self._nursery.start_soon(self._attempt_backup, record, (found.now_ms - record.due_ms) / 1000)
+                self._nursery.start_soon(self._run_backup_or_back_off, record, (found.now_ms - record.due_ms) / 1000)
             elif is_idle and self._is_cleanup_retry_due(record, found.now_ms):
                 self._busy.add(record.destination)
                 self._upkeep_ms[record.destination] = found.now_ms
-                self._nursery.start_soon(self._attempt_backup, record, 0.0)
+                self._nursery.start_soon(self._run_backup_or_back_off, record, 0.0)
         return POLL_S
 
     def _is_cleanup_retry_due(self, record: BackupRecord, now_ms: int) -> bool:
@@ -77,7 +77,7 @@ class ScheduledBackups:
         last_ms = max(record.good.ended_ms, self._upkeep_ms.get(record.destination, 0))
         return now_ms - last_ms >= min(RETRY_MS_MAX, max(1000 * MAINTENANCE_RETRY_S, last_ms - record.good.ended_ms))
 
-    async def _attempt_backup(self, record: BackupRecord, late_s: float) -> None:
+    async def _run_backup_or_back_off(self, record: BackupRecord, late_s: float) -> None:
         run = partial(self._run_backup_process, record, late_s)
         try:
             await trio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=self._threads)
@@ -94,7 +94,7 @@ class ScheduledBackups:
         Blocks; call it in a thread. The process is terminated when that thread exits.
         """
         assert record.schedule is not None
-        if late_s >= start_delay_s(record, host_name(self._config)):
+        if late_s >= backup_start_delay_s(record, host_name(self._config)):
             arguments = (self._config.base, record.destination, str(record.schedule.keep))
             command = [sys.executable, "-P", "-m", "api.host.backup", *arguments]
             # The command runs this package's own backup module.
@@ -109,7 +109,7 @@ def host_name(config: Config) -> str:
     return own_host_address(config) or socket.gethostname()
 
 
-def start_delay_s(record: BackupRecord, host: str) -> float:
+def backup_start_delay_s(record: BackupRecord, host: str) -> float:
     """Return how long this host should wait before it starts a due backup, so that another host can start it first.
     Blocks if the destination's file system hangs."""
     if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):

@@ -24,6 +24,6 @@ class ReloadingSealer(Sealer):
         # file.
         version = file_version(self._file)
         if version is None or version != self._version:
-            self.replace_keys(*read_cluster_keys(self._file).all)
+            self.replace_cluster_keys(*read_cluster_keys(self._file).all)
             self._version = version
         return super()._keys

@@ -40,10 +40,10 @@ class BucketConversion:
 
     async def _step(self, epoch: int) -> float:
         if (await self._nodes.space.read()).converting:
-            await self.convert(epoch)
+            await self.convert_pending_buckets(epoch)
         return POLL_S
 
-    async def convert(self, epoch: int) -> int:
+    async def convert_pending_buckets(self, epoch: int) -> int:
         """Finish all pending conversions, and return the number of moved chunk references. Raises the errors of the
         metadata client."""
         references, more = 0, True

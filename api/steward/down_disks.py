@@ -25,7 +25,7 @@ from metaraft.protocol.commands.disks import RecordDiskDown
 _log = get_logger("steward")
 
 
-class DownDisks:
+class DownDiskRecorder:
     """The worker that records in the metadata when a disk goes down or comes back."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
@@ -39,10 +39,10 @@ class DownDisks:
 
     async def _step(self, epoch: int) -> float:
         with suppress_refused("LevelTooLow"):  # at feature level 1 the metadata cannot store that a disk is down
-            await self.record_state_changes(epoch)
+            await self.record_disk_state_changes(epoch)
         return self._timings.reconnect_s
 
-    async def record_state_changes(self, epoch: int) -> None:
+    async def record_disk_state_changes(self, epoch: int) -> None:
         """Record each disk that has gone down or come back, then call `sync_disk_attributes`. Raises the errors of the
         metadata client."""
         space = await self._nodes.space.read()
@@ -60,7 +60,9 @@ class DownDisks:
                 since, is_down = state.responded_at, state.liveness == "down"
             if is_down and disk.down_since_ms is None:
                 silent_ms = int((now - since) * 1000)
-                await self._commit(RecordDiskDown(disk.disk_id, self._meta.client.state_time_ms - silent_ms, epoch))
+                await self._commit_disk_state(
+                    RecordDiskDown(disk.disk_id, self._meta.client.state_time_ms - silent_ms, epoch)
+                )
                 _log.warning("disk_down", node=disk.node, disk=disk.disk_id.hex())
             elif (
                 state is not None
@@ -68,11 +70,11 @@ class DownDisks:
                 and disk.down_since_ms is not None
                 and _is_serving_disk(state)
             ):
-                await self._commit(RecordDiskDown(disk.disk_id, None, epoch))
+                await self._commit_disk_state(RecordDiskDown(disk.disk_id, None, epoch))
                 _log.info("disk_returned", node=disk.node, disk=disk.disk_id.hex())
         await sync_disk_attributes(self._meta, self._nodes, space)
 
-    async def _commit(self, command: RecordDiskDown) -> None:
+    async def _commit_disk_state(self, command: RecordDiskDown) -> None:
         with suppress_refused("NoSuchDisk"):  # the disk was removed in the meantime
             await self._meta.commit(command)
 

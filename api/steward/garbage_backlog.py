@@ -11,7 +11,7 @@ from operator import itemgetter
 
 import trio
 
-from api.runtime.workers.states import GarbageState, WorkerStates
+from api.runtime.workers.states import GarbageCollectionBacklog, WorkerStates
 from api.runtime.workers.throttle import throttled
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.chunks import CountGarbage
@@ -34,20 +34,20 @@ class GarbageBacklog:
     def __init__(self, meta: MetaCalls, workers: WorkerStates) -> None:
         self._meta = meta
         self._workers = workers
-        self._state = GarbageState()
+        self._state = GarbageCollectionBacklog()
         self._due: list[tuple[int, float]] = []  # (revision, time since which the garbage below it has been due)
         self._removed = 0
         self._progress = deque[tuple[float, int]]()  # (time, value of `_removed` at that time)
         self._count_at = -math.inf
 
-    def record_due(self, revision: int) -> None:
+    def record_garbage_due_before(self, revision: int) -> None:
         """Record that the chunks that lost their last reference before `revision` are now due for deletion."""
         if len(self._due) >= DUE_TIMES_MAX:
             del self._due[1::2]
         self._due.append((revision, trio.current_time()))
-        self.record_removed(0)
+        self.record_deleted_chunks(0)
 
-    def record_removed(self, chunks: int) -> None:
+    def record_deleted_chunks(self, chunks: int) -> None:
         """Record that this many chunks were deleted from all their disks, and update the deletion rate."""
         now = trio.current_time()
         self._removed += chunks

@@ -47,19 +47,19 @@ from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use
 from api.core.operations.lifecycle.stored import RulesCache
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, record_iteration_completed, record_postponed
+from api.runtime.workers.worker import Worker, record_postponed_retry, record_worker_loop_iteration
 from api.steward.garbage_backlog import GarbageBacklog
-from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_horizon
+from api.steward.garbage_queues import ALL_DISKS, DeletionQueues, SkippedGarbage, send_gc_horizon_to_daemons
 from api.steward.garbage_round import GarbageRound, GarbageRoundCounts, Throttle
 from api.steward.horizon import ROUNDS_PER_HORIZON, Horizon, round_period_s
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.idle import idle_since, is_asleep
+from cluster.idle import is_avoiding_drive_access, process_idle_since
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.backups import ReportBackup
-from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, garbage_cursor
+from metaraft.protocol.commands.chunks import MarkGarbage, ReleaseChunkReferences, mark_garbage_cursor
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.protocol.queries.buckets import GetBucket
@@ -109,17 +109,17 @@ class GarbageCollector:
     async def step_while_paused(self) -> None:
         """While garbage collection is paused, send the chunk daemons the current horizon (the revision below which
         garbage may be deleted), so that they can forget old acknowledgements and their memory does not grow."""
-        if (horizon := self._horizon.revision_at(self._meta.client.state_time_ms)) > self._sent_in_pause:
+        if (horizon := self._horizon.horizon_revision_at(self._meta.client.state_time_ms)) > self._sent_in_pause:
             self._sent_in_pause = horizon
-            await send_horizon(self._nodes.responding(), horizon, self._meta.deadline())
+            await send_gc_horizon_to_daemons(self._nodes.responding_daemons(), horizon, self._meta.deadline())
 
     async def _step(self, epoch: int) -> float:
         """Run a round of garbage collection if one is due, and return the seconds until the next step.
 
         Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
         """
-        round_s, now = self._period_s(), trio.current_time()
-        if now >= self._began + round_s and not self._may_find_work(now):
+        round_s, now = self._round_period_s(), trio.current_time()
+        if now >= self._began + round_s and not self._round_may_find_work(now):
             return round_s
         if now >= self._began + round_s:
             tally = GarbageRoundCounts()
@@ -131,10 +131,10 @@ class GarbageCollector:
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
         elif self._skipped.failed:
-            record_postponed()
+            record_postponed_retry()
         return min(self._began + round_s - trio.current_time(), round_period_s(self._timings, nearly_full=True))
 
-    def _may_find_work(self, now: float) -> bool:
+    def _round_may_find_work(self, now: float) -> bool:
         """Return whether a round of garbage collection could find work. This avoids needless rounds, since each round
         writes to the Raft log.
 
@@ -142,18 +142,18 @@ class GarbageCollector:
         and one every `horizon_s` for orphans and abandoned uploads. All of these wait while the steward sleeps, unless
         a disk needs free space.
         """
-        if is_asleep() and not self._horizon.nearly_full:
+        if is_avoiding_drive_access() and not self._horizon.nearly_full:
             return False
         horizon_s = self._timings.horizon_s
         is_due = now >= self._began + horizon_s
         while self._follow_ups and self._follow_ups[0] <= now:
             self._follow_ups.popleft()
             is_due = True
-        if is_active := idle_since() >= self._began:
-            self._follow_ups.append(now + horizon_s + self._period_s())
+        if is_active := process_idle_since() >= self._began:
+            self._follow_ups.append(now + horizon_s + self._round_period_s())
         return is_active or is_due or bool(self._skipped.cursors)
 
-    def _period_s(self) -> float:
+    def _round_period_s(self) -> float:
         return round_period_s(self._timings, nearly_full=self._horizon.nearly_full)
 
     async def run_round(self, epoch: int, tally: GarbageRoundCounts) -> None:
@@ -170,18 +170,18 @@ class GarbageCollector:
             queues = DeletionQueues(self._meta, self._nodes, self._timings, round_, self._skipped, self._backlog)
             while not await self._run_tasks_for_one_period(round_, queues):
                 if not self._skipped.failed:
-                    record_iteration_completed()
+                    record_worker_loop_iteration()
         self._backlog.record_round_ended()
         if round_.error is not None:
             self._mark_all_at = -math.inf  # the deletion queues are lost, so all garbage must be marked again
             raise round_.error
-        await self._count_backlog()
+        await self._count_garbage_backlog()
 
     async def _run_tasks_for_one_period(self, round_: GarbageRound, queues: DeletionQueues) -> bool:
         """Start all tasks of a garbage collection round, and return whether they finished within the normal interval
         between two rounds."""
         self._skipped.failed.clear()
-        throttle = Throttle(round_s := self._period_s())
+        throttle = Throttle(round_s := self._round_period_s())
         with trio.move_on_after(round_s):
             round_.start("dereference", partial(self._abort_uploads_and_release_references, round_), throttle)
             # Release references before marking garbage. Marking raises the revision, so the next revision that is
@@ -204,7 +204,7 @@ class GarbageCollector:
         """
         clock = (await self._meta.read(GetSpace())).space.clock
         state_ms = self._meta.client.state_time_ms
-        now_ms = state_ms if clock is None else clock.for_expiry.earliest_now_ms(state_ms)
+        now_ms = state_ms if clock is None else clock.expiry_clock.earliest_now_ms(state_ms)
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)
@@ -237,7 +237,7 @@ class GarbageCollector:
             round_.tally.references += done.references
             if not done.more:
                 return
-            await throttle.pause_after(REFERENCES_PER_COMMAND * APPLY_S_PER_CHUNK)
+            await throttle.pause_after_step(REFERENCES_PER_COMMAND * APPLY_S_PER_CHUNK)
 
     # ---- chunks
 
@@ -249,22 +249,22 @@ class GarbageCollector:
         continue the work of the previous steward.
         """
         space = await self._nodes.space.read(since=trio.current_time())
-        horizon = max(space.horizon, self._horizon.revision_at(self._meta.client.state_time_ms))
+        horizon = max(space.horizon, self._horizon.horizon_revision_at(self._meta.client.state_time_ms))
         # A backup that starts later cannot retain garbage below this garbage collection horizon.
         due = min([horizon, *await self._revisions_retained_by_backups()])
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
         self._registered = {disk.disk_id for disk in disks_in_use(space)}
-        self._skipped.record_revisions(horizon, space.revision)
-        self._backlog.record_due(due)
-        idle = [node for node in self._nodes.responding() if node.disk_id not in round_.running]
-        round_.start("send", lambda _: send_horizon(idle, space.horizon, self._meta.deadline()), throttle)
-        round_.start("count", lambda _: self._count_backlog(), throttle)
+        self._skipped.retry_refused_deletions_if_due(horizon, space.revision)
+        self._backlog.record_garbage_due_before(due)
+        idle = [node for node in self._nodes.responding_daemons() if node.disk_id not in round_.running]
+        round_.start("send", lambda _: send_gc_horizon_to_daemons(idle, space.horizon, self._meta.deadline()), throttle)
+        round_.start("count", lambda _: self._count_garbage_backlog(), throttle)
         if "mark" in round_.running:  # marking may take hours; raise the horizon anyway, or the daemons' memory grows
-            await self._meta.commit(MarkGarbage(horizon, 1, garbage_cursor(horizon), round_.epoch))
+            await self._meta.commit(MarkGarbage(horizon, 1, mark_garbage_cursor(horizon), round_.epoch))
         round_.start("mark", partial(self._mark_new_garbage, round_, queues, horizon, due), throttle)
 
-    async def _count_backlog(self) -> None:
+    async def _count_garbage_backlog(self) -> None:
         await self._backlog.count_due_garbage(sorted(self._registered & self._skipped.cursors.keys()))
 
     async def _revisions_retained_by_backups(self) -> list[int]:
@@ -295,8 +295,8 @@ class GarbageCollector:
         garbage. Also start marking the garbage again that could not be deleted earlier."""
         marked_to = self._marked_to or 0
         await self._maybe_schedule_marking_all_garbage(marked_to)
-        skipped = {} if "mark again" in round_.running else self._pop_skipped_cursors(queues)
-        cursor = await self._mark_garbage_page(round_, queues, horizon, garbage_cursor(marked_to), throttle)
+        skipped = {} if "mark again" in round_.running else self._pop_skipped_garbage_cursors(queues)
+        cursor = await self._mark_garbage_page(round_, queues, horizon, mark_garbage_cursor(marked_to), throttle)
         # Start only after the first page of new garbage is marked, so that the retried deletions use the new horizon.
         if skipped:
             round_.start(
@@ -313,9 +313,9 @@ class GarbageCollector:
             )
             found = await self._meta.read_or_default(CountGarbage(marked_to), None)
             if found is None or found.chunks:
-                self._skipped.record_skipped(ALL_DISKS, b"")
+                self._skipped.record_undeleted_garbage(ALL_DISKS, b"")
 
-    def _pop_skipped_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:
+    def _pop_skipped_garbage_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:
         """Remove and return, by disk id, the positions from which to mark garbage again that could not be deleted
         earlier and can be now. The garbage of a removed disk is included, because marking alone frees it."""
         cursors = self._skipped.cursors
@@ -336,7 +336,7 @@ class GarbageCollector:
         while cursor is not None:
             if skipped.keys() <= self._unusable_disks(queues):
                 for disk_id, first in skipped.items():
-                    self._skipped.record_skipped(disk_id, max(first, cursor))
+                    self._skipped.record_undeleted_garbage(disk_id, max(first, cursor))
                 return
             cursor = await self._mark_garbage_page(round_, queues, marked_to, cursor, throttle)
 
@@ -348,6 +348,6 @@ class GarbageCollector:
         page = await self._meta.commit(MarkGarbage(before, MARKED_PER_COMMAND, cursor, round_.epoch))
         disks = queues.add(page, cursor, throttle)
         if page.cursor is not None:
-            await throttle.pause_after(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)
+            await throttle.pause_after_step(MARKED_PER_COMMAND * APPLY_S_PER_CHUNK)
             await round_.wait_until(lambda: queues.needs_more_garbage(disks))
         return page.cursor

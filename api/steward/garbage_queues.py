@@ -50,7 +50,7 @@ _log = get_logger("steward")
 type _Row = tuple[Scheme, bytes]
 
 
-class MarkedPage(NamedTuple):
+class MarkedGarbagePage(NamedTuple):
     """Identifies one page of chunks that were marked as garbage: the garbage collection horizon that `MarkGarbage`
     returned, and the cursor that the command was given."""
 
@@ -72,7 +72,7 @@ class SkippedGarbage:
         # For deletions that a daemon refused: (cursor, newest revision at the first refusal).
         self._kept: tuple[bytes, int] | None = None
 
-    def record_skipped(self, disk_id: bytes, cursor: bytes) -> None:
+    def record_undeleted_garbage(self, disk_id: bytes, cursor: bytes) -> None:
         """Record that a disk still has undeleted garbage after this cursor of the garbage listing."""
         self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
 
@@ -82,12 +82,12 @@ class SkippedGarbage:
         first, revision = self._kept or (cursor, self._revision)
         self._kept = min(first, cursor), revision
 
-    def record_revisions(self, horizon: int, newest: int) -> None:
+    def retry_refused_deletions_if_due(self, horizon: int, newest: int) -> None:
         """Record the current garbage collection horizon and the newest revision. Once the horizon has advanced far
         enough, schedule the deletions that daemons have refused for another attempt."""
         self._revision = newest
         if self._kept is not None and horizon > self._kept[1]:
-            self.record_skipped(ALL_DISKS, self._kept[0])
+            self.record_undeleted_garbage(ALL_DISKS, self._kept[0])
             self._kept = None
 
 
@@ -110,18 +110,20 @@ class DeletionQueues:
         self._round = round_
         self._skipped = skipped
         self._backlog = backlog
-        self._queues = defaultdict[bytes, dict[_Row, MarkedPage]](dict)
+        self._queues = defaultdict[bytes, dict[_Row, MarkedGarbagePage]](dict)
         # (horizon, row) -> disks that have deleted the chunk.
         self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}
 
     def usable_daemons(self) -> dict[bytes, ChunkClient]:
         """Return the daemons that can currently delete chunks, by disk id."""
-        return {node.disk_id: node for node in self._nodes.responding() if node.disk_id not in self._skipped.failed}
+        return {
+            node.disk_id: node for node in self._nodes.responding_daemons() if node.disk_id not in self._skipped.failed
+        }
 
     def add(self, page: GarbageMarked, cursor: bytes, throttle: Throttle) -> set[bytes]:
         """Queue the replicas of a page of marked garbage, and return the usable disks that the page lists. A replica is
         skipped if its disk is not usable or its queue is full."""
-        usable, mark = self.usable_daemons(), MarkedPage(page.horizon, cursor)
+        usable, mark = self.usable_daemons(), MarkedGarbagePage(page.horizon, cursor)
         for chunk in page.chunks:
             row = chunk.scheme, chunk.chunk_id
             for disk_id in chunk.holders:
@@ -131,7 +133,7 @@ class DeletionQueues:
                     self._skip_replica(disk_id, mark)
         named = usable.keys() & {disk_id for chunk in page.chunks for disk_id in chunk.holders}
         for disk_id in sorted(named):
-            self._round.start(disk_id, partial(self._empty_queue, usable[disk_id]), throttle)
+            self._round.start(disk_id, partial(self._delete_queued_replicas, usable[disk_id]), throttle)
         return named
 
     def needs_more_garbage(self, disks: set[bytes]) -> bool:
@@ -144,27 +146,29 @@ class DeletionQueues:
         """Start removing the replicas that were deleted so far from their chunks' metadata rows."""
         self._round.start("drop", self._drop_deleted_replicas, throttle)
 
-    def _skip_replica(self, disk_id: bytes, mark: MarkedPage) -> None:
-        self._skipped.record_skipped(disk_id, mark.cursor)
+    def _skip_replica(self, disk_id: bytes, mark: MarkedGarbagePage) -> None:
+        self._skipped.record_undeleted_garbage(disk_id, mark.cursor)
         self._round.tally.waiting += 1
 
-    async def _empty_queue(self, node: ChunkClient, throttle: Throttle) -> None:
+    async def _delete_queued_replicas(self, node: ChunkClient, throttle: Throttle) -> None:
         queue = self._queues[node.disk_id]
         while queue:
             began = trio.current_time()
             try:
-                await self._delete(node, queue, *next_batch(queue))
+                await self._delete_replica_batch(node, queue, *next_deletion_batch(queue))
                 self._skipped.errors.pop(node.disk_id, None)
             except TrilithError as error:
-                self._record_failure(node, error)
+                self._record_deletion_failure(node, error)
                 while queue:
                     self._skip_replica(node.disk_id, queue.popitem()[1])
-            self._round.notify()
+            self._round.wake_waiting_tasks()
             if len(self._deleted) >= DROPPED_PER_COMMAND or not any(self._queues.values()):
                 self.start_unregistering_deleted_replicas(throttle)
-            await throttle.pause_after(trio.current_time() - began)
+            await throttle.pause_after_step(trio.current_time() - began)
 
-    async def _delete(self, node: ChunkClient, queue: dict[_Row, MarkedPage], horizon: int, rows: list[_Row]) -> None:
+    async def _delete_replica_batch(
+        self, node: ChunkClient, queue: dict[_Row, MarkedGarbagePage], horizon: int, rows: list[_Row]
+    ) -> None:
         deadline = trio.current_time() + self._timings.request_deadline_s
         results = await self._nodes.deletion_guard.delete(
             node, [chunk_id for _, chunk_id in rows], horizon, deadline=deadline
@@ -178,7 +182,7 @@ class DeletionQueues:
                 self._skipped.record_refused_deletion(mark.cursor)
                 self._round.tally.kept += 1
 
-    def _record_failure(self, node: ChunkClient, error: TrilithError) -> None:
+    def _record_deletion_failure(self, node: ChunkClient, error: TrilithError) -> None:
         if self._skipped.errors.get(node.disk_id) != error.code:
             _log.warning("chunks_not_deleted", node=node.name, code=error.code, reason=error.message)
         self._skipped.errors[node.disk_id] = error.code
@@ -192,14 +196,14 @@ class DeletionQueues:
         for (horizon, row), disks in self._deleted.items():
             by_horizon[horizon].append(GarbageChunk(*row, disks))
         self._deleted.clear()
-        self._round.notify()
+        self._round.wake_waiting_tasks()
         for horizon, chunks in by_horizon.items():
             for batch in batched(chunks, DROPPED_PER_COMMAND, strict=False):
-                await self._commit_drop(DropGarbage(horizon, batch, self._round.epoch))
+                await self._commit_drop_garbage(DropGarbage(horizon, batch, self._round.epoch))
 
-    async def _commit_drop(self, drop: DropGarbage) -> None:
+    async def _commit_drop_garbage(self, drop: DropGarbage) -> None:
         with suppress_refused("LevelTooLow"):
-            self._backlog.record_removed((await self._meta.commit(drop)).removed)
+            self._backlog.record_deleted_chunks((await self._meta.commit(drop)).removed)
             return
         replicas = ((chunk.scheme, chunk.chunk_id, disk_id) for chunk in drop.chunks for disk_id in chunk.holders)
         for batch in batched(replicas, CONCURRENT_DROPS_MAX, strict=False):
@@ -208,14 +212,14 @@ class DeletionQueues:
                     nursery.start_soon(self._meta.commit, DropHolder(*replica, drop.horizon, drop.epoch))
 
 
-def next_batch(queue: dict[_Row, MarkedPage]) -> tuple[int, list[_Row]]:
+def next_deletion_batch(queue: dict[_Row, MarkedGarbagePage]) -> tuple[int, list[_Row]]:
     """Return the next batch of replicas to delete from a disk's queue, with the garbage collection horizon under which
     they were marked. The batch has the leading replicas that share one horizon."""
     horizon = next(iter(queue.values())).horizon
     return horizon, list(takewhile(lambda row: queue[row].horizon == horizon, islice(queue, DELETED_PER_CALL)))
 
 
-async def send_horizon(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
+async def send_gc_horizon_to_daemons(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
     """Send the chunk daemons the garbage collection horizon (the revision below which garbage may be deleted), so that
     they can forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and does not raise."""
 

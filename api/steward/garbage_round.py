@@ -6,7 +6,7 @@ import msgspec
 import trio
 
 from api.runtime.workers.throttle import SLEEP_PER_STEP
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from cluster.errors import TrilithError
 
 
@@ -35,11 +35,11 @@ class Throttle:
         self._period_s = period_s
         self._until = trio.current_time() + period_s
 
-    async def pause_after(self, work_s: float) -> None:
+    async def pause_after_step(self, work_s: float) -> None:
         """Pause after a step that kept a member or a disk busy for `work_s` seconds."""
         left_s = max(0.0, self._until - trio.current_time())
         pause_s = min(left_s, SLEEP_PER_STEP * work_s * left_s / self._period_s)
-        record_progress(pause_s)
+        record_step_progress(pause_s)
         await trio.sleep(pause_s)
 
 
@@ -67,11 +67,11 @@ class GarbageRound:
             self._nursery.start_soon(self._run_tasks, name, throttle)
 
     async def wait_until(self, condition: Callable[[], bool]) -> None:
-        """Wait for a condition, which is checked whenever a task ends or calls `notify`."""
+        """Wait for a condition, which is checked whenever a task ends or calls `wake_waiting_tasks`."""
         while not condition():
             await self._waiting.park()
 
-    def notify(self) -> None:
+    def wake_waiting_tasks(self) -> None:
         """Wake the tasks in `wait_until`."""
         self._waiting.unpark_all()
 
@@ -84,4 +84,4 @@ class GarbageRound:
             self._nursery.cancel_scope.cancel()
         else:
             self.running.remove(name)
-            self.notify()
+            self.wake_waiting_tasks()

@@ -60,7 +60,7 @@ class Horizon:
         """Whether a disk was nearly full at the last sample."""
         return self._full_since_ms is not None
 
-    def add_sample(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
+    def add_revision_sample(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
         """Add a sample of the newest revision. State times are estimates, so a time earlier than the last sample's is
         raised to match it."""
         if self._samples:
@@ -73,7 +73,7 @@ class Horizon:
         while len(self._samples) > 1 and self._samples[1][0] <= state_time_ms - self._behind_ms:
             self._samples.popleft()  # the next sample is already old enough to serve as the horizon
 
-    def revision_at(self, state_time_ms: int) -> int:
+    def horizon_revision_at(self, state_time_ms: int) -> int:
         """Return the garbage collection horizon at a time: the newest sampled revision that is old enough, or 0 if
         there is none."""
         until_ms = state_time_ms - self._behind_ms

@@ -14,7 +14,7 @@ from functools import partial
 
 import msgspec
 
-from api.core.data.coding.bucket_schemes import schemes_in_use
+from api.core.data.coding.bucket_schemes import storage_schemes_in_use
 from api.core.data.layout import group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, host_of_disk
@@ -46,8 +46,10 @@ async def _merge_zones_if_safe(meta: MetaCalls, nodes: Nodes, timings: Timings) 
     disks = disks_in_use(space)
     if not (merged := disks_with_merged_zones(disks)):
         return timings.reconnect_s
-    schemes = [*await schemes_in_use(meta)]
-    if would_stop_writes([*schemes, *(one.storage_class.scheme for one in space.classes.values())], disks, merged):
+    schemes = [*await storage_schemes_in_use(meta)]
+    if merge_would_stop_writes(
+        [*schemes, *(one.storage_class.scheme for one in space.classes.values())], disks, merged
+    ):
         return BLOCKED_RETRY_S
     for disk in merged:
         await meta.commit(ChangeDisk(disk.disk_id, zone=disk.zone))
@@ -69,7 +71,7 @@ def disks_with_merged_zones(disks: Collection[Disk]) -> list[Disk]:
     ]
 
 
-def would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
+def merge_would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
     """Return whether merging the zones would leave too few disks to write one of the schemes in full, either
     immediately or once the cluster has three zones. Does no I/O."""
     after = [*({disk.disk_id: disk for disk in (*disks, *merged)}).values()]

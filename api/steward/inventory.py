@@ -10,7 +10,7 @@ import trio
 
 from api.core.data.reader import Reader
 from api.core.data.writer import Writer
-from api.runtime.workers.worker import Worker, record_progress
+from api.runtime.workers.worker import Worker, record_step_progress
 from cluster.config import Config
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -41,7 +41,7 @@ class InventoryReports:
         return Worker("inventory", partial(self._step, epoch), _BACKOFF_S_MAX)
 
     async def _step(self, epoch: int) -> float:
-        record_progress(_WAIT_S)
+        record_step_progress(_WAIT_S)
         with trio.move_on_after(_WAIT_S):
             await self._due.wait()
         if self._due.is_set() and not await self.advance_due_inventories(epoch):
@@ -59,5 +59,5 @@ class InventoryReports:
         steps, has_advanced = ReportSteps(*self._parts, epoch), False
         for bucket, inventory in due:
             has_advanced |= await steps.run_next_step(bucket, inventory)
-            record_progress()
+            record_step_progress()
         return has_advanced

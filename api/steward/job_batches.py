@@ -73,7 +73,7 @@ class JobBatchRunner:
             job.cursor,
             batch.until,
             batch.steps,
-            owner=acting.call.object_owner_in(job.scope.to_bucket),
+            owner=acting.call.new_object_owner_in_bucket(job.scope.to_bucket),
             skipped=tuple(batch.skipped),
             unchanged=batch.unchanged,
             kept=len(batch.kept),
@@ -93,7 +93,7 @@ class JobBatchRunner:
 
     async def _plan_batch(self, job: BucketJob, after: str) -> tuple[CallWithContext, Batch]:
         actor = decode_actor(job.starter.actor)
-        keyring, batches = self._planner_for(actor.root)
+        keyring, batches = self._planner_for_root_account(actor.root)
         acting = await call_as_job_starter(actor, keyring, time.time(), self._meta.deadline(), f"{job.job_id:016x}")
         if job.scope.kind == "rename":
             await batches.authorize_rename_prefixes(job.scope, acting)
@@ -106,7 +106,7 @@ class JobBatchRunner:
         with suppress(TrilithError):
             self._planned_ahead[job.job_id, after] = await self._plan_batch(job, after)
 
-    def _planner_for(self, root: str) -> tuple[Keyring, BatchPlanner]:
+    def _planner_for_root_account(self, root: str) -> tuple[Keyring, BatchPlanner]:
         if root not in self._planners:
             meta = self._meta.client
             keyring, keys, authorizer = build_steward_access_control(self._config, meta, self._sealer, root)

@@ -15,7 +15,7 @@ import trio
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.idle import idle_since, is_idle, sleep_while_idle
+from cluster.idle import is_idle, process_idle_since, sleep_while_idle
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -95,9 +95,9 @@ class StewardLease:
         async with trio.open_nursery() as nursery:
             while True:
                 self._has_stopped, leading, sharing = trio.Event(), self._leading, self._sharing
-                share, rest_ms, quiet_since = self._share, self._idle_extension_ms(), idle_since()
+                share, rest_ms, quiet_since = self._share, self._idle_lease_extension_ms(), process_idle_since()
                 try:
-                    granted = await self._renew(rest_ms, takes_share=share_workers is not None)
+                    granted = await self._renew_lease_and_share(rest_ms, takes_share=share_workers is not None)
                 except TrilithError as error:
                     self._log_failure(error.code, error.message)
                     if not isinstance(error, Refused):
@@ -107,11 +107,11 @@ class StewardLease:
                 self._update_lease_work(nursery, leading, granted.lease_epoch, work)
                 if share_workers is not None:
                     self._update_share_work(nursery, sharing, granted, share_workers)
-                rests = bool(rest_ms) and granted.share == share and idle_since() == quiet_since
+                rests = bool(rest_ms) and granted.share == share and process_idle_since() == quiet_since
                 is_kept = rests or granted.share.slices == ALL_SLICES
-                await self._wait_for_renewal(may_doze=is_kept and not granted.must_stop)
+                await self._wait_until_renewal_due(may_doze=is_kept and not granted.must_stop)
 
-    def _idle_extension_ms(self) -> int | None:
+    def _idle_lease_extension_ms(self) -> int | None:
         """Return the lease extension that an idle steward requests, in milliseconds, or None if it does not apply.
 
         The only steward of a cluster requests none: no other process waits for its lease, and an extension would delay
@@ -124,9 +124,9 @@ class StewardLease:
             or self._share.slices == ALL_SLICES
         ):
             return None
-        return STEWARD_REST_MS_MAX if trio.current_time() >= idle_since() + REST_AFTER_S else 0
+        return STEWARD_REST_MS_MAX if trio.current_time() >= process_idle_since() + REST_AFTER_S else 0
 
-    async def _wait_for_renewal(self, *, may_doze: bool) -> None:
+    async def _wait_until_renewal_due(self, *, may_doze: bool) -> None:
         # Commit a renewal just after midnight: restores from an archive expire at midnight, and readers see only the
         # time of the last command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
@@ -138,7 +138,7 @@ class StewardLease:
             while may_doze and is_idle() and not self._has_stopped.is_set():
                 await sleep_while_idle(0)
 
-    async def _renew(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
+    async def _renew_lease_and_share(self, rest_ms: int | None, *, takes_share: bool) -> ShareGranted:
         epoch = 0 if self._leading is None else self._leading.epoch
         if takes_share:
             with suppress_refused("LevelTooLow"):
@@ -189,14 +189,14 @@ class StewardLease:
             if share.slices:
                 _log.info("slices_acquired", slices=share.slices.bit_count(), epoch=share.epoch)
                 self._sharing = _WorkUnderEpoch(share.epoch)
-                nursery.start_soon(self._work_on_share, self._sharing, make(share))
+                nursery.start_soon(self._run_share_workers, self._sharing, make(share))
         elif run.epoch != share.epoch:
             _log.warning("slices_lost", epoch=run.epoch)
             run.scope.cancel()
         elif granted.must_stop:
             run.must_stop.set()
 
-    async def _work_on_share(self, run: _WorkUnderEpoch, workers: Sequence[Worker]) -> None:
+    async def _run_share_workers(self, run: _WorkUnderEpoch, workers: Sequence[Worker]) -> None:
         async def stop_gracefully() -> None:
             await run.must_stop.wait()
             for worker in workers:

@@ -21,8 +21,8 @@ from functools import partial
 import msgspec
 import trio
 
-from api.core.operations.lifecycle.scan import scan_next_step, split_scan
-from api.core.operations.lifecycle.stored import RulesCache, due_scans
+from api.core.operations.lifecycle.scan import scan_next_step, split_scan_into_key_ranges
+from api.core.operations.lifecycle.stored import RulesCache, list_due_lifecycle_scans
 from api.runtime.workers.throttle import throttled
 from api.runtime.workers.worker import Worker, record_error
 from cluster.errors import Corrupt, Refused
@@ -60,7 +60,7 @@ _log = get_logger("steward")
 
 
 @dataclass(slots=True)
-class _Scan:
+class _LifecycleScanPosition:
     """The position of a running lifecycle scan: of an entire bucket, or of its key range `number`."""
 
     bucket: Bucket
@@ -102,8 +102,8 @@ class Expiration:
 
         `held` is the epoch of the lease, or a share. Raises the errors of the metadata client.
         """
-        found = await due_scans(self._meta, self._cache.day_ms)
-        first, daily = deque[_Scan](), deque[_Scan]()
+        found = await list_due_lifecycle_scans(self._meta, self._cache.day_ms)
+        first, daily = deque[_LifecycleScanPosition](), deque[_LifecycleScanPosition]()
         # Run first the lifecycle scans that have examined the fewest rows, so that no scan starves if the step runs out
         # of time.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
@@ -111,7 +111,11 @@ class Expiration:
             if isinstance(held, Share):
                 queue.extend(_ranges_in_share(held, bucket, scan))
             elif not scan.ranges:
-                queue.append(_Scan(bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""))
+                queue.append(
+                    _LifecycleScanPosition(
+                        bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""
+                    )
+                )
         share = held if isinstance(held, Share) else Share(held)
         while first or daily:
             for queue in filter(None, (first, daily)):
@@ -121,7 +125,7 @@ class Expiration:
             if trio.current_time() >= until:
                 return
 
-    async def _try_scan_step(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
+    async def _try_scan_step(self, scan: _LifecycleScanPosition, passed_ms: int, share: Share) -> bool:
         """Run one step of a scan, and return whether the scan continues. Errors that affect only this bucket are not
         raised, so that they do not stop the other scans."""
         try:
@@ -138,7 +142,7 @@ class Expiration:
                 _log.error("lifecycle_rules_unreadable", bucket=scan.bucket.name)
         return False
 
-    async def _run_scan_step(self, scan: _Scan, passed_ms: int, share: Share) -> bool:
+    async def _run_scan_step(self, scan: _LifecycleScanPosition, passed_ms: int, share: Share) -> bool:
         name, lifecycle = scan.bucket.name, scan.bucket.lifecycle
         async with throttled():
             rules = await self._cache.get(self._meta.read, name, lifecycle)
@@ -147,9 +151,9 @@ class Expiration:
             step = await scan_next_step(self._meta.read, name, rules, scan.cursor, passed_ms)
         ranges: tuple[bytes, ...] = ()
         if step.cursor is not None and scan.number is None and self._level() >= SCAN_RANGES_LEVEL:
-            ranges = await split_scan(self._meta.read, name, rules, step.cursor)
+            ranges = await split_scan_into_key_ranges(self._meta.read, name, rules, step.cursor)
         done = ScanStep(scan.began_ms, step.rows, step.cursor, step.locked, ranges)
-        batches = list(_command_batches(due.expiry for due in step.due))
+        batches = list(_split_expiries_into_batches(due.expiry for due in step.due))
         for batch in batches:
             progress = done if batch is batches[-1] else None
             async with throttled(SLEEP_PER_COMMAND / share.fraction):
@@ -166,13 +170,13 @@ class Expiration:
         return not ranges
 
 
-def _ranges_in_share(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_Scan]:
+def _ranges_in_share(share: Share, bucket: Bucket, scan: LifecycleScan) -> Iterator[_LifecycleScanPosition]:
     for number, cursor in enumerate(scan.ranges):
         if cursor is not None and share.has_slice(slice_of_scan_range(bucket.bucket_id, number, len(scan.ranges))):
-            yield _Scan(bucket, scan.began_ms, cursor, number)
+            yield _LifecycleScanPosition(bucket, scan.began_ms, cursor, number)
 
 
-def _command_batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
+def _split_expiries_into_batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
     """Split expirations into one batch per command. Yields at least one batch, because the last command stores the
     cursor."""
     batch: list[Expiry] = []

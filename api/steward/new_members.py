@@ -13,7 +13,7 @@ from cluster.config import Config, parse_address
 from cluster.errors import TrilithError
 from cluster.idle import sleep_while_idle
 from cluster.local.hosts import is_this_host
-from cluster.local.supervisor import RUN_NAME, request_start
+from cluster.local.supervisor import RUN_NAME, request_node_start
 from cluster.log import get_logger
 from cluster.ports import routable_host_of
 from metaraft.protocol.addresses import added_member_config
@@ -46,7 +46,7 @@ def _is_missing_on_this_host(config: Config, name: str, listen: str) -> bool:
 async def _create_member(config: Config, name: str, incarnation: str) -> None:
     try:
         await run_task_in_subprocess(config, PrepareMember(name, incarnation))
-        request_start(Path(config.base, RUN_NAME), name)
+        request_node_start(Path(config.base, RUN_NAME), name)
     except (TrilithError, OSError) as error:
         _log.error("member_not_created", member=name, reason=str(error))
     else:

@@ -36,7 +36,7 @@ from api.runtime.workers.worker import Worker, record_error
 from api.steward.horizon import nearly_full_horizon_s, round_period_s
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
-from cluster.idle import is_asleep
+from cluster.idle import is_avoiding_drive_access
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.calls import MetaCalls
@@ -98,11 +98,11 @@ class OrphanSweep:
             delay_s=nearly_full_horizon_s(self._timings),
         )
 
-    def surplus_worker(self) -> Worker:
-        """Return the worker that deletes the replicas passed to `schedule_deletion`. It needs no lease."""
+    def surplus_deletion_worker(self) -> Worker:
+        """Return the worker that deletes the replicas passed to `schedule_replica_deletion`. It needs no lease."""
         return Worker("surplus", self._delete_surplus_replicas, nearly_full_horizon_s(self._timings))
 
-    def schedule_deletion(self, replicas: Iterable[SurplusReplica]) -> None:
+    def schedule_replica_deletion(self, replicas: Iterable[SurplusReplica]) -> None:
         """Schedule surplus replicas for deletion once the garbage collection horizon has passed the current revision,
         if the metadata still does not list them then."""
         due = trio.current_time() + self._timings.horizon_s + 3 * round_period_s(self._timings, nearly_full=False)
@@ -112,10 +112,10 @@ class OrphanSweep:
         """Delete the scheduled surplus replicas that are due, trying each only once. The periodic search for orphaned
         replicas finds what is left, and reports a disk that keeps failing."""
         due = []
-        while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_asleep():
+        while self._dropped and self._dropped[0][0] <= trio.current_time() and not is_avoiding_drive_access():
             due.append(self._dropped.popleft()[1])
         by_disk = group_by(due, lambda replica: replica.disk_id)
-        for node in self._nodes.responding():
+        for node in self._nodes.responding_daemons():
             with suppress(TrilithError):
                 if deleted := await self._delete_orphans_in_batches(
                     node, (one.chunk_id for one in by_disk.get(node.disk_id, ()))
@@ -128,14 +128,14 @@ class OrphanSweep:
         if the regular search is due."""
         disks = {node.disk_id for node in self._nodes.status() if node.nearly_full} | self._failed
         self._failed = set()
-        is_due = trio.current_time() >= self._due and not is_asleep()
+        is_due = trio.current_time() >= self._due and not is_avoiding_drive_access()
         if is_due:
             self._due = trio.current_time() + SWEEP_INTERVAL_HORIZONS * self._timings.horizon_s
-        for node in self._nodes.responding():
+        for node in self._nodes.responding_daemons():
             if not is_due and node.disk_id not in disks:
                 continue
             try:
-                if deleted := await self.sweep(node):
+                if deleted := await self.delete_orphans_on_disk(node):
                     _log.info("orphans_deleted", node=node.name, replicas=deleted)
             except TrilithError as error:
                 _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
@@ -143,7 +143,7 @@ class OrphanSweep:
                 self._failed.add(node.disk_id)
         return nearly_full_horizon_s(self._timings)
 
-    async def sweep(self, node: ChunkClient) -> int:
+    async def delete_orphans_on_disk(self, node: ChunkClient) -> int:
         """Search the next range of chunk ids on a disk for replicas that the metadata does not list, and delete them.
         Return how many replicas were deleted.
 
@@ -185,7 +185,7 @@ class OrphanSweep:
         """Return the chunks in `needed` that have too few replicas on the disks that the metadata lists for them."""
         wanted = {
             node: [chunk_id for chunk_id, (_, holders) in needed.items() if node.disk_id in holders]
-            for node in self._nodes.responding()
+            for node in self._nodes.responding_daemons()
         }
         there = Counter(
             chunk_id for ids in (await find_replicas(wanted, self._meta.deadline())).values() for chunk_id in ids

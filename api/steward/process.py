@@ -20,17 +20,17 @@ from api.core.kms.object_keys import ObjectKeys
 from api.core.kms.service import KeyService
 from api.core.operations.object_reads import ObjectReads
 from api.runtime.workers.states import WorkerStates
-from api.runtime.workers.worker import Worker, record_paused, run_workers
+from api.runtime.workers.worker import Worker, record_worker_paused, run_workers
 from api.steward.backups import ScheduledBackups
 from api.steward.bucket_snapshots import SnapshotMaintenance
 from api.steward.cluster_keys import ReloadingSealer
 from api.steward.conversion import BucketConversion
-from api.steward.down_disks import DownDisks
+from api.steward.down_disks import DownDiskRecorder
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, nearly_full_horizon_s, round_period_s
 from api.steward.host_sync.follower import HostSync
-from api.steward.host_sync.restarts import wait_until_outdated
+from api.steward.host_sync.restarts import wait_until_settings_change
 from api.steward.host_zones import zone_merging_worker
 from api.steward.inventory import InventoryReports
 from api.steward.jobs import jobs_worker
@@ -54,7 +54,7 @@ from cluster.idle import IDLE_CHECK_INTERVAL_S, is_idle, run_idle_tracker
 from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.memory import memory_budget
-from cluster.process import notify_ready
+from cluster.process import notify_supervisor_ready
 from cluster.rpc.catch_up import catch_up_key_registry
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient, TimedMetadata
@@ -75,7 +75,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
 
     async def restart(report: WorkerStates) -> None:
         nonlocal code
-        await wait_until_outdated(config, report)
+        await wait_until_settings_change(config, report)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN
         working.cancel()
@@ -85,7 +85,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             await catch_up_key_registry(config, me)
             meta: MetaClient = await nursery.start(work)
             _log.info("ready", pid=os.getpid())
-            notify_ready()
+            notify_supervisor_ready()
             # The steward never idles if the configured timings are short, as they are in experiments.
             timings = config.timings
             periods = timings.horizon_s, timings.lifecycle_day_s, timings.feed_retention_s, timings.upload_abandoned_s
@@ -128,11 +128,11 @@ async def run_steward(
     reports = InventoryReports(config, meta, keys.sealer, writer, reader)
     for_lease: list[Callable[[int], Worker]] = [
         partial(jobs_worker, config, meta, keys.sealer, reader.readability, reports.wake_if_due),
-        lambda epoch: _pause_after_restore(reports.worker(epoch), nodes),
+        lambda epoch: _pause_worker_after_restore(reports.worker(epoch), nodes),
     ]
     for_share: list[Callable[[Share], Worker]] = [
-        lambda share: _pause_after_restore(replication(share), nodes),
-        lambda share: _pause_after_restore(rewriting(share), nodes),
+        lambda share: _pause_worker_after_restore(replication(share), nodes),
+        lambda share: _pause_worker_after_restore(rewriting(share), nodes),
     ]
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
@@ -145,7 +145,7 @@ async def run_steward(
         nursery.start_soon(start_new_members, config, meta)
         nursery.start_soon(report_removed_disks, config, nodes)
         nursery.start_soon(remove_stale_mirrors, config, meta, nodes)
-        backups = _pause_after_restore(ScheduledBackups(config, meta, nursery).worker(), nodes)
+        backups = _pause_worker_after_restore(ScheduledBackups(config, meta, nursery).worker(), nodes)
         nursery.start_soon(run_workers, [backups], config.timings, nodes.workers)
         task_status.started(meta)
         if watch_settings is not None:
@@ -180,27 +180,27 @@ async def run_maintenance_workers(
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
     reconciler = Reconciler(
-        meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.schedule_deletion, is_shared=True
+        meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.schedule_replica_deletion, is_shared=True
     )
-    conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
+    conversion = BucketConversion(meta, nodes, timings, reconciler.schedule_check_of_all_chunks)
     expiration = Expiration(meta, timings, lambda: nodes.space.level)
     deliveries = NotificationDelivery(config, meta, ReloadingSealer(config.path(config.identity.cluster_key)))
     subscriptions = Subscriptions(meta, timings, deliveries.open_handler)
     feed_trimming = FeedTrimming(meta, config.limits, timings)
-    down_disks = DownDisks(meta, nodes, timings)
+    down_disks = DownDiskRecorder(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
         workers = [
             down_disks.worker(epoch),
             zone_merging_worker(meta, nodes, timings),
-            _pause_after_restore(orphans.worker(), nodes),
+            _pause_worker_after_restore(orphans.worker(), nodes),
             *reconciler.workers(epoch),
             conversion.worker(epoch),
-            _pause_after_restore(expiration.worker(epoch), nodes),
-            _pause_after_restore(subscriptions.worker(epoch), nodes),
+            _pause_worker_after_restore(expiration.worker(epoch), nodes),
+            _pause_worker_after_restore(subscriptions.worker(epoch), nodes),
             feed_trimming.worker(epoch),
-            _pause_after_restore(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
-            _pause_after_restore(garbage.worker(epoch), nodes, garbage.step_while_paused),
+            _pause_worker_after_restore(SnapshotMaintenance(meta, timings).worker(epoch), nodes),
+            _pause_worker_after_restore(garbage.worker(epoch), nodes, garbage.step_while_paused),
             *(worker(epoch) for worker in for_lease),
             *([] if keys is None else Rewrapping(meta, keys, timings).workers(epoch)),
         ]
@@ -211,7 +211,7 @@ async def run_maintenance_workers(
             nodes.polls.allows_skipping, nodes.workers.epoch = True, 0
 
     def share_workers(share: Share) -> list[Worker]:
-        scans = reconciler.share_worker(share), _pause_after_restore(expiration.share_worker(share), nodes)
+        scans = reconciler.share_worker(share), _pause_worker_after_restore(expiration.share_worker(share), nodes)
         return [*scans, *(worker(share) for worker in for_share)]
 
     # The revision is sampled for garbage collection even without the lease, so that a new steward need not wait for
@@ -222,12 +222,15 @@ async def run_maintenance_workers(
     async with trio.open_nursery() as nursery:
         await nursery.start(deliveries.run)
         nursery.start_soon(
-            run_workers, [sampling, _pause_after_restore(orphans.surplus_worker(), nodes)], timings, nodes.workers
+            run_workers,
+            [sampling, _pause_worker_after_restore(orphans.surplus_deletion_worker(), nodes)],
+            timings,
+            nodes.workers,
         )
         await StewardLease(name, meta, timings, nodes.workers, lambda: nodes.space.level).hold(work, share_workers)
 
 
-def _pause_after_restore(
+def _pause_worker_after_restore(
     worker: Worker, nodes: Nodes, while_paused: Callable[[], Awaitable[None]] | None = None
 ) -> Worker:
     """Wrap a worker so that it does nothing until a restored cluster is resumed. Use it for workers that contact other
@@ -238,7 +241,7 @@ def _pause_after_restore(
 
     async def step() -> float:
         is_paused = await nodes.space.is_paused()
-        record_paused(is_paused=is_paused)
+        record_worker_paused(is_paused=is_paused)
         if is_paused and while_paused is not None:
             await while_paused()
         return PAUSE_POLL_S if is_paused else await worker.step()
@@ -254,5 +257,5 @@ async def _sample_revision(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, 
     nearly_full = any(node.nearly_full for node in nodes.status())
     if nearly_full != horizon.nearly_full:
         _log.info("disk_nearly_full" if nearly_full else "no_disk_nearly_full")
-    horizon.add_sample(meta.state_time_ms, space.revision, nearly_full=nearly_full)
+    horizon.add_revision_sample(meta.state_time_ms, space.revision, nearly_full=nearly_full)
     return began + round_period_s(timings, nearly_full=True) - trio.current_time()

@@ -17,8 +17,8 @@ from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import Commits
 from api.core.operations.inventory.configuration import decode_configuration
-from api.core.operations.inventory.files import CsvFormatter, data_file_name, manifest_files, manifest_name, md5_of
-from api.core.operations.inventory.permissions import authorize_report, report_encryption
+from api.core.operations.inventory.files import CsvFormatter, data_file_name, manifest_files, manifest_name, md5_digest
+from api.core.operations.inventory.permissions import authorize_report_generation, report_encryption
 from api.core.operations.jobs.actors import CallWithContext, call_as_job_starter, decode_actor
 from api.core.operations.objects import Objects
 from api.core.operations.values import NewObject, ObjectDescription
@@ -34,7 +34,7 @@ from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from cluster.tasks import open_unwrapping_nursery
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.inventory import (
@@ -126,19 +126,23 @@ class _ReportStep:
     async def run(self) -> None:
         async with open_unwrapping_nursery() as nursery:
             await nursery.start(self._keys.run)
-            await (self._write_manifests() if self._report.after is None else self._add_file(self._report.after))
+            await (
+                self._write_manifests()
+                if self._report.after is None
+                else self._write_next_report_file(self._report.after)
+            )
             nursery.cancel_scope.cancel()
 
-    async def _add_file(self, after: Position) -> None:
+    async def _write_next_report_file(self, after: Position) -> None:
         acting = await self._call_as_inventory_author()
         # Check the permissions before the expensive listing.
-        await authorize_report(self._authorizer, self._bucket.name, self._configuration, acting)
+        await authorize_report_generation(self._authorizer, self._bucket.name, self._configuration, acting)
         rules = await self._authorizer.check_bucket_rules(self._bucket.name, acting.call, lambda _: None)
         lines = CsvFormatter(
-            self._configuration, self._bucket, rules, self._authorizer.owner_of, _checksum_algorithm_of
+            self._configuration, self._bucket, rules, self._authorizer.object_owner_account, _checksum_algorithm_of
         )
         content, objects, until = await self._build_next_file(lines, after)
-        file = ReportFile(md5_of(content), len(content), objects) if objects else None
+        file = ReportFile(md5_digest(content), len(content), objects) if objects else None
         if file is not None:
             await self._store_report_object(data_file_name(self._report, file), "application/gzip", content)
         await self._meta.commit(AdvanceInventoryReport(*self._names, after, until, file, self._epoch))
@@ -160,7 +164,10 @@ class _ReportStep:
         return buffer.getvalue(), objects, until
 
     async def _list_page(self, after: Position) -> tuple[tuple[ListedObject | ListedVersion, ...], Position | None]:
-        alias, prefix = alias_of(self._bucket, Point(revision=self._report.revision)), self._configuration.prefix
+        alias, prefix = (
+            bucket_alias_for_past_state(self._bucket, Point(revision=self._report.revision)),
+            self._configuration.prefix,
+        )
         if self._configuration.includes_versions:
             query = ListVersions(alias, prefix, "", *after, limit=PAGE_OBJECTS, with_attributes=True)
             versions = await self._meta.read(query)
@@ -179,7 +186,7 @@ class _ReportStep:
 
     async def _store_report_object(self, name: str, content_type: str, content: bytes) -> None:
         configuration, acting = self._configuration, await self._call_as_inventory_author()
-        await authorize_report(self._authorizer, self._bucket.name, configuration, acting, name)
+        await authorize_report_generation(self._authorizer, self._bucket.name, configuration, acting, name)
         await self._objects.put(
             configuration.target.name,
             configuration.report_prefix(self._bucket.name) + name,

@@ -10,12 +10,12 @@ import trio
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.kms.material import can_decrypt_key
-from api.core.kms.registry import read_keys
+from api.core.kms.registry import read_named_keys
 from api.core.kms.service import KeyService
 from api.core.kms.vault import ciphertext_key_version
-from api.core.kms.vault_state import add_samples, read_shared_state
+from api.core.kms.vault_state import read_shared_state, store_sample_ciphertexts
 from api.runtime.workers.throttle import throttled
-from api.runtime.workers.worker import Worker, record_error, record_postponed
+from api.runtime.workers.worker import Worker, record_error, record_postponed_retry
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -54,22 +54,22 @@ class Rewrapping:
 
     def workers(self, epoch: int) -> list[Worker]:
         return [
-            Worker("rewrapping", lambda: self.rewrap_if_due(epoch), RETRY_S),
+            Worker("rewrapping", lambda: self.rewrap_object_keys_if_due(epoch), RETRY_S),
             Worker("vault_tokens", self.renew_vault_tokens, RENEW_S),
             Worker("vault_samples", self.add_missing_wrapped_key_samples, RETRY_S),
         ]
 
-    async def rewrap_if_due(self, epoch: int) -> float:
+    async def rewrap_object_keys_if_due(self, epoch: int) -> float:
         """Run one rewrapping scan if objects still use older versions of an enabled key. Return the seconds until the
         next check."""
         async with throttled():
-            listed = await read_keys(self._meta)
-        due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated_count]
+            listed = await read_named_keys(self._meta)
+        due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated_key_use_count]
         newest = {key.key_id: key.versions[0].number for key in due}
         if not due:
             return POLL_S
         if newest == self._failed[0] and trio.current_time() < self._failed[1]:
-            record_postponed()
+            record_postponed_retry()
         elif count := await self._rewrap_outdated_keys(dict(newest), epoch):
             _log.info("keys_rewrapped", keys=[key.name for key in due[:10]], objects=count)
         else:
@@ -79,7 +79,7 @@ class Rewrapping:
     async def renew_vault_tokens(self) -> float:
         """Renew each Vault token once, and return the seconds until the next renewal."""
         renewed, wait_s = set(), RENEW_S
-        for one in await read_keys(self._meta):
+        for one in await read_named_keys(self._meta):
             if one.key is None or one.key.vault is None:
                 continue
             try:
@@ -95,10 +95,10 @@ class Rewrapping:
         """Store a sample (one wrapped object key) for each Vault key version that lacks one because an earlier release
         added it."""
         sealer, lacking = self._keys.sealer, {}
-        for one in await read_keys(self._meta):
+        for one in await read_named_keys(self._meta):
             if one.key is None or one.key.vault is None or not can_decrypt_key(sealer, one.key):
                 continue
-            if one.used_versions - dict(read_shared_state(sealer, one.key).samples).keys():
+            if one.used_key_versions - dict(read_shared_state(sealer, one.key).samples).keys():
                 lacking[one.key.key_id] = one.key
         if not lacking:
             return RETRY_S
@@ -110,7 +110,7 @@ class Rewrapping:
                     found.get(wrapped.version, wrapped.sealed), wrapped.sealed, key=ciphertext_key_version
                 )
         for key_id, key in lacking.items():
-            await add_samples(self._meta, sealer, key, oldest[key_id])
+            await store_sample_ciphertexts(self._meta, sealer, key, oldest[key_id])
         return RETRY_S
 
     async def _rewrap_outdated_keys(self, newest: dict[str, int], epoch: int) -> int:
@@ -121,12 +121,12 @@ class Rewrapping:
         while cursor is not None and newest:
             async with throttled():
                 found = await self._meta.read(FindOutdatedKeys(newest, cursor))
-                if rewraps := await self._rewrap_all(found.rows, newest):
+                if rewraps := await self._rewrap_object_keys(found.rows, newest):
                     await self._meta.commit(RewrapKeys(rewraps, epoch))
             cursor, count = found.cursor, count + len(rewraps)
         return count
 
-    async def _rewrap_all(self, rows: dict[bytes, Encryption], newest: dict[str, int]) -> tuple[Rewrap, ...]:
+    async def _rewrap_object_keys(self, rows: dict[bytes, Encryption], newest: dict[str, int]) -> tuple[Rewrap, ...]:
         waiting, rewraps = iter(rows.items()), []
         errors: dict[str, TrilithError] = {}
 

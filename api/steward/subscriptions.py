@@ -6,7 +6,7 @@ import trio
 
 from api.core.feed.follower import FeedFollower, OpenHandler
 from api.core.feed.watch import SUBSCRIPTIONS, FeedWatch
-from api.runtime.workers.worker import Worker, record_error, record_iteration_completed
+from api.runtime.workers.worker import Worker, record_error, record_worker_loop_iteration
 from cluster.errors import TrilithError
 from cluster.idle import sleep_while_idle
 from cluster.limits import Timings
@@ -37,9 +37,9 @@ class Subscriptions:
         self._watch = FeedWatch(meta, timings.metadata_deadline_s)
 
     def worker(self, epoch: int) -> Worker:
-        return Worker("subscriptions", partial(self._follow_all, epoch), POLL_S)
+        return Worker("subscriptions", partial(self._deliver_all_subscriptions, epoch), POLL_S)
 
-    async def _follow_all(self, epoch: int) -> float:
+    async def _deliver_all_subscriptions(self, epoch: int) -> float:
         running: dict[SubscriptionId, tuple[FeedFollower, trio.CancelScope]] = {}
         stopped: dict[SubscriptionId, trio.Event] = {}
 
@@ -67,7 +67,7 @@ class Subscriptions:
                 }
                 for name, (follower, scope) in list(running.items()):
                     if name in wanted and wanted[name][1].generation == follower.generation:
-                        follower.skip_to(wanted[name][1].progress.cursor)
+                        follower.skip_to_cursor(wanted[name][1].progress.cursor)
                     else:
                         scope.cancel()
                         del running[name]
@@ -81,7 +81,7 @@ class Subscriptions:
                     )
                     stopped[name] = trio.Event()
                     nursery.start_soon(follow, name, *running[name])
-                record_iteration_completed()
+                record_worker_loop_iteration()
                 await sleep_while_idle(PAUSE_S if feeds else POLL_S)
                 if feeds:
                     with trio.move_on_after(WATCH_S):

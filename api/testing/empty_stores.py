@@ -29,7 +29,7 @@ from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.process import Ports, start_services
 from api.runtime.server.server import serve
-from api.runtime.server.sockets import Listener, address_of, bind
+from api.runtime.server.sockets import Listener, bind, socket_address_of
 from chunkd.server import ChunkServer
 from chunkd.store import layout
 from chunkd.store.store import Store
@@ -49,7 +49,7 @@ from cluster.config import (
 )
 from cluster.disk import Disk, StrPath
 from cluster.limits import GIB, MIB, UNIX_PATH_BYTES_MAX, Limits, Timings
-from cluster.local.first_layout import was_created_as_server
+from cluster.local.first_layout import was_created_by_server_command
 from cluster.log import configure
 from cluster.process import raise_open_files_limit
 from metaraft.protocol.model import DEFAULT_BUCKET
@@ -163,7 +163,7 @@ async def _run_stores(configs: Iterator[Config], key: identity.Credentials, port
             services.start_soon(_run_steward, config)
             _print_urls_and_keys(key, ports)
             stores.start_soon(run_next)
-            while (goes_on := await _wait_for_line()) and not _was_used(apps):
+            while (goes_on := await _wait_for_empty_input_line()) and not _was_store_used(apps):
                 _print_urls_and_keys(key, ports)
         if not goes_on:
             stores.cancel_scope.cancel()
@@ -194,35 +194,35 @@ async def _new_store(config: Config, key: identity.Credentials) -> AsyncIterator
             await nursery.start(member.run)
             await nursery.start(ChunkServer(chunks, disk, config, me(disk.name)).run)
             await start_services(nursery, apps, config, me("api-1"))
-            await _wait_until_empty(apps, config)
+            await _wait_until_store_ready_and_empty(apps, config)
             yield nursery, apps
             nursery.cancel_scope.cancel()
 
 
 def _print_urls_and_keys(key: identity.Credentials, ports: Ports) -> None:
     signal.alarm(0)
-    urls = [f"http://{address_of(one)}" for one in (ports.object, ports.operator)]
+    urls = [f"http://{socket_address_of(one)}" for one in (ports.object, ports.operator)]
     os.write(1, json.dumps([*urls, key.access_key, key.secret_key]).encode() + b"\n")
 
 
-async def _wait_for_line() -> bool:
+async def _wait_for_empty_input_line() -> bool:
     """Wait for the next empty line on standard input. Return False if the input is closed or contains anything else."""
     await trio.lowlevel.wait_readable(0)
     signal.alarm(_START_S)
     return os.read(0, 1) == b"\n"
 
 
-def _was_used(apps: ApiComponents) -> bool:
+def _was_store_used(apps: ApiComponents) -> bool:
     return bool(apps.counters.requests or apps.connections.open or apps.operator_connections.open)
 
 
-async def _wait_until_empty(apps: ApiComponents, config: Config) -> None:
+async def _wait_until_store_ready_and_empty(apps: ApiComponents, config: Config) -> None:
     """Wait until the store accepts writes, and delete its default bucket."""
     await apps.process.bucket_made.wait()
     # Poll, because no event signals that the disks are ready.
     while not all(one.registered and one.status for one in apps.nodes.status()):  # noqa: ASYNC110
         await trio.sleep(0.001)
-    if not was_created_as_server(config):
+    if not was_created_by_server_command(config):
         call = Call(Principal(apps.keyring.root, "root"), trio.current_time() + _START_S, next(apps.ids))
         await apps.operations.buckets.delete(DEFAULT_BUCKET, call)
 

@@ -20,7 +20,7 @@ from chaos.bench.throughput import (
     TargetBucket,
     make_get_clients,
     measure_throughput,
-    send_checked,
+    send_expecting_success,
     send_json,
     unique_content,
 )
@@ -58,7 +58,7 @@ async def run(folder: Path, *, rounds: int, seconds: float) -> list[CallerTotals
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
         target = TargetBucket(cluster.access(), s3=True)
-        await send_checked(target.new_connection(), "PUT", target.path(_KEY), unique_content(KIB))
+        await send_expecting_success(target.new_connection(), "PUT", target.path(_KEY), unique_content(KIB))
         target.close()
         costs = [
             CallerTotals("root", cluster.access()),

@@ -49,7 +49,7 @@ async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Re
     def report_figure(figure: Measurement, size: int) -> None:
         figure.ratio = describe_ratio_to_limit(figure, size, report.machine)
         report.figures.append(figure)
-        say(_format_measurement(figure))
+        say(_format_measurement_row(figure))
 
     cluster = LocalCluster.with_default_api_count(folder / "cluster")
     async with cluster.running():
@@ -107,7 +107,7 @@ def _format_machine_limits(machine: MachineLimits) -> str:
     )
 
 
-def _format_measurement(figure: Measurement) -> str:
+def _format_measurement_row(figure: Measurement) -> str:
     return (
         f"{figure.name:<23} {figure.clients:>3} clients  {figure.per_s:>9.1f}/s  {figure.mb_s:>7.1f} MB/s"
         f"  p50 {figure.p50_ms:>8.2f} ms  p99 {figure.p99_ms:>8.2f} ms  CPU {figure.cpu_ms:>7.2f} ms  {figure.ratio}"

@@ -21,7 +21,7 @@ from chaos.bench.throughput import (
     Measurement,
     TargetBucket,
     WorkloadExhausted,
-    fetch_and_discard,
+    fetch_and_discard_object,
     make_get_clients,
     make_put_clients,
     measure_throughput,
@@ -127,7 +127,7 @@ def _make_read_once_clients(target: TargetBucket, keys: list[str], size: int) ->
     async def get(connection: Connection) -> None:
         if not keys:
             raise WorkloadExhausted
-        await fetch_and_discard(connection, "GET", target.path(keys.pop()), size)
+        await fetch_and_discard_object(connection, "GET", target.path(keys.pop()), size)
 
     return lambda _client: partial(get, target.new_connection())
 

@@ -16,7 +16,7 @@ from typing import Self
 import msgspec
 import trio
 
-from chaos.bench.throughput import TargetBucket, send_checked, unique_content
+from chaos.bench.throughput import TargetBucket, send_expecting_success, unique_content
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
 from metaraft.protocol.model import DEFAULT_BUCKET, Bucket, Version
@@ -26,7 +26,7 @@ from metaraft.rows.schema import APPLIED_KEY, version_key, versions_prefix
 from metaraft.state.counters import Counters
 from metaraft.state.versions import ObjectLocation, locate_object, newest_version
 from metaraft.storage.database import Store
-from metaraft.storage.inspect import AppliedRow, read_applied, set_hash_to_bytes
+from metaraft.storage.inspect import AppliedRow, read_applied_index_row, set_hash_to_bytes
 from metaraft.storage.member_folder import open_journal, store_directory
 
 OBJECT_BYTES = 64
@@ -37,7 +37,7 @@ KEYS_PER_TRANSACTION = 100_000
 """The number of keys inserted in one database transaction."""
 
 
-def loaded_key(number: int) -> str:
+def key_for_number(number: int) -> str:
     """Return the object key for a number, starting at 0. The keys sort in the same order as their numbers."""
     return f"loaded/{number:012d}"
 
@@ -58,7 +58,9 @@ class BulkLoad:
         """Start a new cluster, store the first object, stop the cluster, and make a working copy of its database."""
         async with roles.running():
             target = TargetBucket(roles.access(), s3=True)
-            await send_checked(target.new_connection(), "PUT", target.path(loaded_key(0)), unique_content(OBJECT_BYTES))
+            await send_expecting_success(
+                target.new_connection(), "PUT", target.path(key_for_number(0)), unique_content(OBJECT_BYTES)
+            )
             target.close()
         load = cls(roles.config)
         await trio.to_thread.run_sync(load._copy_newest_database)
@@ -69,7 +71,7 @@ class BulkLoad:
         """The size of the working copy's database file."""
         return (self._directory / DATA_FILE).stat().st_size
 
-    def grow_to(self, keys: int) -> None:
+    def grow_to_key_count(self, keys: int) -> None:
         """Add keys until the database contains `keys` keys."""
         for numbers in batched(range(self.keys, keys), KEYS_PER_TRANSACTION, strict=False):
             with self.transaction() as rows:
@@ -117,9 +119,9 @@ class BulkLoad:
         all rows) when the transaction ends."""
         environment = open_environment(self._directory, self._config.limits.map_bytes, create=False)
         with closing(environment), environment.begin(write=True) as txn:
-            rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))
+            rows = LmdbRows(txn, int.from_bytes(read_applied_index_row(LmdbRows(txn, 0)).set_hash, "big"))
             yield rows
-            applied = msgspec.structs.replace(read_applied(rows), set_hash=set_hash_to_bytes(rows.set_hash))
+            applied = msgspec.structs.replace(read_applied_index_row(rows), set_hash=set_hash_to_bytes(rows.set_hash))
             rows.put_local(APPLIED_KEY, encode_row(applied))
 
 
@@ -127,7 +129,7 @@ def read_first_version(counters: Counters) -> tuple[Bucket, Version]:
     """Return the default bucket and the version of its first object, which was stored through the S3 API."""
     bucket = counters.bucket(DEFAULT_BUCKET)
     assert isinstance(bucket, Bucket)
-    location = locate_object(bucket, loaded_key(0))
+    location = locate_object(bucket, key_for_number(0))
     assert isinstance(location, ObjectLocation)
     first = newest_version(counters, location)
     assert first is not None, "the first object is missing from the database although its PUT was acknowledged"
@@ -143,7 +145,7 @@ def _clone_first_object(counters: Counters, numbers: tuple[int, ...]) -> None:
     bucket, first = read_first_version(counters)
     for number in numbers:
         version = msgspec.structs.replace(first, revision=counters.next_revision(bucket.space))
-        versions = versions_prefix(bucket.space, bucket.bucket_id, loaded_key(number).encode())
+        versions = versions_prefix(bucket.space, bucket.bucket_id, key_for_number(number).encode())
         counters.rows.insert(version_key(versions, version.revision), encode_row(version))
     counters.add_usage(bucket, first.owner, first.size * len(numbers), len(numbers))
     counters.flush()

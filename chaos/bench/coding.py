@@ -27,7 +27,7 @@ from chaos.bench.throughput import (
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.namespaces import connected_hosts, in_host_namespace
 from chunkd.protocol.failure_detector import DOWN_S
-from cluster.local.api_processes import default_api_count
+from cluster.local.api_processes import default_api_process_count
 
 SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"coded": "4+2"}}
 CLIENTS = 4
@@ -61,7 +61,7 @@ def run(
             stack.enter_context(in_host_namespace(CLIENT_HOST))
             parts = [hosts[host] for host in sorted(HOSTS, key=lambda host: host != CLIENT_HOST)]
         else:
-            options = "--apis", str(default_api_count()), "--chunkds", "6"
+            options = "--apis", str(default_api_process_count()), "--chunkds", "6"
             parts = [stack.enter_context(LocalCluster(folder / "cluster", *options))]
         trio.run(partial(_measure_redundancy_schemes, parts, size, rounds, seconds, done))
 
@@ -74,7 +74,7 @@ async def _measure_redundancy_schemes(
     `parts` are the hosts of the cluster. The clients connect to the first host, and two chunk daemons of the last host
     are paused for the degraded reads.
     """
-    await parts[0].wait_all_up()
+    await parts[0].wait_until_all_nodes_up()
     targets = {scheme: await _create_bucket(parts[0], number, scheme) for number, scheme in enumerate(SCHEMES)}
     stored: dict[str, list[str]] = {scheme: [] for scheme in SCHEMES}
     servers = ServerProcesses(tuple(pid for part in parts for pid in ServerProcesses.from_cluster(part).pids))

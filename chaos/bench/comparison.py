@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.client.endpoint import ConnectionSettings, with_environment_keys
+from api.client.endpoint import ConnectionSettings, settings_with_environment_keys
 from chaos.bench.throughput import (
     SMALL_BYTES,
     MakeClient,
@@ -30,7 +30,7 @@ from chaos.bench.throughput import (
     make_get_clients,
     make_put_clients,
     measure_throughput,
-    send_checked,
+    send_expecting_success,
     unique_content,
 )
 from chaos.harness.http_client import Connection
@@ -102,14 +102,14 @@ async def _delete_stored_object(store: Store, connection: Connection, _size: int
     """Delete a small object that an earlier workload stored. Raises WorkloadExhausted if no such object is left."""
     if not (stored := store.stored[SMALL_BYTES]):
         raise WorkloadExhausted
-    await send_checked(connection, "DELETE", store.path(stored.pop()))
+    await send_expecting_success(connection, "DELETE", store.path(stored.pop()))
 
 
 async def _put_and_delete(store: Store, connection: Connection, size: int) -> None:
     """Store an object and delete it."""
     key = store.new_key("deleted")
-    await send_checked(connection, "PUT", store.path(key), unique_content(size))
-    await send_checked(connection, "DELETE", store.path(key))
+    await send_expecting_success(connection, "PUT", store.path(key), unique_content(size))
+    await send_expecting_success(connection, "DELETE", store.path(key))
 
 
 async def _upload_multipart_object(store: Store, connection: Connection, size: int) -> None:
@@ -120,15 +120,15 @@ async def _upload_multipart_object(store: Store, connection: Connection, size: i
 
 async def upload_in_parts(connection: Connection, path: str, size: int, part_bytes: int) -> None:
     """Upload an object as an S3 multipart upload, one part at a time. Raises RuntimeError if a request fails."""
-    found = _UPLOAD.search((await send_checked(connection, "POST", f"{path}?uploads=")).body)
+    found = _UPLOAD.search((await send_expecting_success(connection, "POST", f"{path}?uploads=")).body)
     assert found is not None, "the store's response to CreateMultipartUpload has no UploadId"
     upload_id, listed = found[1].decode(), ""
     for number, at in enumerate(range(0, size, part_bytes), 1):
         target = f"{path}?partNumber={number}&uploadId={upload_id}"
-        response = await send_checked(connection, "PUT", target, unique_content(min(part_bytes, size - at)))
+        response = await send_expecting_success(connection, "PUT", target, unique_content(min(part_bytes, size - at)))
         listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
     body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
-    await send_checked(connection, "POST", f"{path}?uploadId={upload_id}", body)
+    await send_expecting_success(connection, "POST", f"{path}?uploadId={upload_id}", body)
 
 
 async def _list_and_check_count(store: Store, connection: Connection, _size: int) -> None:
@@ -141,7 +141,9 @@ async def _list_keys(connection: Connection, store: Store, prefix: str) -> list[
     keys: list[str] = []
     while True:
         after = f"&start-after={keys[-1].replace('/', '%2F')}" if keys else ""
-        page = (await send_checked(connection, "GET", f"/{store.bucket}?list-type=2&prefix={prefix}{after}")).body
+        page = (
+            await send_expecting_success(connection, "GET", f"/{store.bucket}?list-type=2&prefix={prefix}{after}")
+        ).body
         keys += [key.decode() for key in _KEY.findall(page)]
         if b"<IsTruncated>true" not in page:
             return keys
@@ -175,7 +177,7 @@ async def temporary_bucket(store: Store) -> AsyncIterator[None]:
 
     Raises RuntimeError if a request fails.
     """
-    await send_checked(store.new_connection(), "PUT", f"/{store.bucket}")
+    await send_expecting_success(store.new_connection(), "PUT", f"/{store.bucket}")
     try:
         await store_keys_to_list(store)
         yield
@@ -195,7 +197,7 @@ async def _remove_bucket(store: Store) -> None:
     for attempt in range(1, REMOVAL_ATTEMPTS_MAX + 1):
         await _send_for_each_key(store, await _list_keys(connection, store, ""), "DELETE")
         try:
-            await send_checked(connection, "DELETE", f"/{store.bucket}")
+            await send_expecting_success(connection, "DELETE", f"/{store.bucket}")
             return
         except RuntimeError:
             if attempt == REMOVAL_ATTEMPTS_MAX:
@@ -204,7 +206,9 @@ async def _remove_bucket(store: Store) -> None:
 
 
 async def _send_for_each_key(store: Store, keys: list[str], method: str) -> None:
-    await for_each_concurrently(store, keys, lambda connection, key: send_checked(connection, method, store.path(key)))
+    await for_each_concurrently(
+        store, keys, lambda connection, key: send_expecting_success(connection, method, store.path(key))
+    )
 
 
 def store_from_url(url: str) -> Store:
@@ -215,7 +219,7 @@ def store_from_url(url: str) -> Store:
     parts = urlsplit(url)
     if parts.scheme != "http" or not parts.hostname:
         raise Refused("BadEndpoint", f"{url} is not an http:// URL, such as http://127.0.0.1:9000")
-    return Store.with_random_bucket(parts.netloc, with_environment_keys(url, "--against"))
+    return Store.with_random_bucket(parts.netloc, settings_with_environment_keys(url, "--against"))
 
 
 async def run(

@@ -26,7 +26,7 @@ def run(folder: Path, *, source: Path | None, size: int, round_trip_s: float, ro
 
 
 async def _measure_downloads(cluster: LocalCluster, size: int, rounds: int) -> list[float]:
-    await cluster.wait_all_up()
+    await cluster.wait_until_all_nodes_up()
     await send_json(cluster.access(), "PUT", "/buckets/coded", {"coded": "4+2"})
     target = TargetBucket(cluster.access(), "coded", s3=True)
     keys: list[str] = []

@@ -102,7 +102,7 @@ async def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 2
         store = CacheStore(folder, chunks * max(chunk_bytes, 1 << 16))
         for _ in range(2 * chunks):
             chunk = store.hold(random.randbytes(32), chunk_bytes)
-            store.set_blocks(chunk, block_range_mask(0, count))
+            store.set_cached_blocks(chunk, block_range_mask(0, count))
             store.release(chunk)
         return tracemalloc.get_traced_memory()[0] * GIB // store.used_bytes
     finally:

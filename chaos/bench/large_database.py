@@ -214,7 +214,7 @@ async def _measure_restart(
     with trio.fail_after(START_TIMEOUT_S):
         await client.commit(Touch(), deadline=trio.current_time() + START_TIMEOUT_S)
         answered = trio.current_time() - began
-        while not _have_all_members_applied(
+        while not _have_all_applied_entire_log(
             found := [status for status in await client.status() if status.name in roles.processes]
         ):
             resident = max(resident, *(roles.resident_bytes(member) for member in members))
@@ -230,7 +230,7 @@ async def _measure_restart(
     say(msgspec.json.encode(done).decode())
 
 
-def _have_all_members_applied(found: list[MemberStatus]) -> bool:
+def _have_all_applied_entire_log(found: list[MemberStatus]) -> bool:
     commit = max(status.commit for status in found)
     return all(status.role != "unreachable" and status.applied >= commit > 0 for status in found)
 
@@ -262,7 +262,7 @@ async def _time_commits_during_snapshots(
         began = trio.current_time()
         await reader.read()
         report.copy_made_s = round(trio.current_time() - began, 1)
-        nursery.start_soon(reader.read_repeatedly)
+        nursery.start_soon(reader.read_snapshots_repeatedly)
         report_figure(await time_commits("... sending a snapshot", client, seconds))
         report.copy_sent_mib_s = round(reader.received_bytes / 2**20 / (trio.current_time() - began), 1)
         nursery.cancel_scope.cancel()
@@ -294,7 +294,7 @@ class SnapshotReader:
                 break
         await self._request(Method.SNAPSHOT_DONE, SnapshotPiece(snapshot.blake3))
 
-    async def read_repeatedly(self) -> None:
+    async def read_snapshots_repeatedly(self) -> None:
         """Read snapshots until cancelled."""
         while True:
             await self.read()

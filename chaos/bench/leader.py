@@ -28,7 +28,7 @@ from chaos.bench.throughput import (
     for_each_concurrently,
     make_put_clients,
     measure_throughput,
-    send_checked,
+    send_expecting_success,
     unique_content,
 )
 from chaos.harness.local_cluster import LocalCluster
@@ -160,7 +160,7 @@ def _make_list_operation(target: TargetBucket) -> Operation:
     connection = target.new_connection()
 
     async def list_page() -> None:
-        await send_checked(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
+        await send_expecting_success(connection, "GET", f"/{target.bucket}?list-type=2&prefix=listed%2F")
 
     return list_page
 
@@ -168,7 +168,9 @@ def _make_list_operation(target: TargetBucket) -> Operation:
 async def _store_page_of_keys(target: TargetBucket) -> None:
     paths = (target.path(f"listed/{number}") for number in range(PAGE_KEYS))
     await for_each_concurrently(
-        target, paths, lambda connection, path: send_checked(connection, "PUT", path, unique_content(SMALL_BYTES))
+        target,
+        paths,
+        lambda connection, path: send_expecting_success(connection, "PUT", path, unique_content(SMALL_BYTES)),
     )
 
 
@@ -192,7 +194,7 @@ async def _measure_range_cost_ratio(
 
         return make
 
-    await send_checked(target.new_connection(), "PUT", target.path("small"), unique_content(PART_BYTES))
+    await send_expecting_success(target.new_connection(), "PUT", target.path("small"), unique_content(PART_BYTES))
     await _create_object_from_copies(config, target.bucket, "large", "small")
     costs = Counter[str]()
     for key, parts in [("small", 1), ("large", PARTS), ("large", PARTS), ("small", 1)]:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import trio
 
-from chaos.bench.throughput import connected_to_members, measure_duration_s, send_checked
+from chaos.bench.throughput import connected_to_members, measure_duration_s, send_expecting_success
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import Config
@@ -30,7 +30,7 @@ _FOLDERS = 10
 common prefixes."""
 
 
-def numbered_key(number: int, keys: int, folders: int = _FOLDERS) -> str:
+def make_numbered_key(number: int, keys: int, folders: int = _FOLDERS) -> str:
     """Return the key with this number, out of `keys` keys that are spread evenly over the folders. Keys sort by their
     numbers."""
     return f"{number * folders // keys}/{number:010d}"
@@ -43,7 +43,7 @@ async def create_filled_bucket(config: Config, bucket: str, keys: int, folders: 
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
         )
         found = await client.read(GetBucket(name=bucket), deadline=trio.current_time() + 30)
-        await write_objects(client, found.bucket, (numbered_key(number, keys, folders) for number in range(keys)))
+        await write_objects(client, found.bucket, (make_numbered_key(number, keys, folders) for number in range(keys)))
 
 
 async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: Mapping[str, str] = {}) -> None:
@@ -66,7 +66,7 @@ async def _write_objects_sequentially(
 
 def listing_page_queries(keys: int) -> dict[str, str]:
     """Return the query string for each kind of listing page, for a bucket with `keys` keys."""
-    middle = quote(numbered_key(keys // 2, keys), safe="")
+    middle = quote(make_numbered_key(keys // 2, keys), safe="")
     return {
         "first page": "list-type=2&max-keys=1000",
         "page in the middle": f"list-type=2&max-keys=1000&start-after={middle}",
@@ -93,7 +93,7 @@ async def _compare_page_latency(connection: Connection, kind: str, few: int, man
         for bucket, keys in (("few", few), ("many", many)):
             took[bucket].append(
                 await measure_duration_s(
-                    send_checked(connection, "GET", f"/{bucket}?{listing_page_queries(keys)[kind]}")
+                    send_expecting_success(connection, "GET", f"/{bucket}?{listing_page_queries(keys)[kind]}")
                 )
             )
     few_ms, many_ms = (1000 * statistics.median(took[bucket]) for bucket in ("few", "many"))

@@ -14,7 +14,13 @@ from pathlib import Path
 import msgspec
 import trio
 
-from chaos.bench.throughput import TargetBucket, for_each_concurrently, measure_duration_s, send_checked, unique_content
+from chaos.bench.throughput import (
+    TargetBucket,
+    for_each_concurrently,
+    measure_duration_s,
+    send_expecting_success,
+    unique_content,
+)
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import NO_USER_STATE_ENV, LocalCluster
 from cluster.errors import Refused
@@ -79,7 +85,7 @@ def _create_cluster(folder: Path, disks: Path, *, is_mirrored: bool) -> LocalClu
 
 async def _put_objects(cluster: LocalCluster, keys: range) -> None:
     async def put(connection: Connection, key: int) -> None:
-        await send_checked(connection, "PUT", target.path(f"{key:08d}"), unique_content(KIB))
+        await send_expecting_success(connection, "PUT", target.path(f"{key:08d}"), unique_content(KIB))
 
     with closing(TargetBucket(cluster.access(), s3=True)) as target:
         await for_each_concurrently(target, keys, put)

@@ -17,7 +17,7 @@ import trio
 from api.operator.admin.action import connect_to_cluster
 from chaos.bench.listings import write_objects
 from chaos.bench.servers import ServerProcesses
-from chaos.bench.throughput import measure_duration_s, send_checked
+from chaos.bench.throughput import measure_duration_s, send_expecting_success
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import private_memory_bytes
@@ -58,7 +58,7 @@ class _EventArrivals:
         self.times.setdefault(posted.json["Records"][0]["s3"]["object"]["key"], trio.current_time())
         return 200
 
-    async def wait_for_count(self, count: int) -> None:
+    async def wait_for_event_count(self, count: int) -> None:
         with trio.fail_after(_WAIT_S_MAX):
             while len(self.times) < count:  # noqa: ASYNC110 - polling does not affect the recorded arrival times
                 await trio.sleep(0.01)
@@ -85,7 +85,7 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
         steward = cluster.pid("steward-1") or 0
         memory = await _measure_steward_memory(meta, steward, backlog)
         cpu_s, webhook.is_down = ServerProcesses((steward,)).cpu_s(), False
-        await arrivals.wait_for_count(backlog)
+        await arrivals.wait_for_event_count(backlog)
         cpu_s = ServerProcesses((steward,)).cpu_s() - cpu_s
         nursery.cancel_scope.cancel()
     # Ignores the first and last 10 % of the events, whose arrival times include retry backoff.
@@ -102,7 +102,7 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
 
 
 async def _time_put(client: Connection, path: str, body: bytes = _BODY) -> float:
-    return await measure_duration_s(send_checked(client, "PUT", path, body))
+    return await measure_duration_s(send_expecting_success(client, "PUT", path, body))
 
 
 async def _median_put_times(client: Connection, rounds: int) -> tuple[float, float]:
@@ -119,7 +119,7 @@ async def _measure_event_delay(client: Connection, arrivals: _EventArrivals, rou
         await trio.sleep(_IDLE_S)
         await _time_put(client, f"/notified/{key}")
         acknowledged = trio.current_time()
-        await arrivals.wait_for_count(key + 1)
+        await arrivals.wait_for_event_count(key + 1)
         delays.append(arrivals.times[str(key)] - acknowledged)
     return statistics.median(delays)
 

@@ -11,7 +11,7 @@ from statistics import median
 import msgspec
 import trio
 
-from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_checked, unique_content
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_expecting_success, unique_content
 from chaos.bench.upkeep import file_sizes
 from chaos.harness.processes import ClusterProcesses, private_memory_bytes
 from cluster.limits import KIB, MIB
@@ -58,7 +58,7 @@ async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Repor
             await for_each_concurrently(
                 target,
                 paths,
-                lambda to, path: send_checked(to, "PUT", path, unique_content(random.randint(5, 200) * KIB)),
+                lambda to, path: send_expecting_success(to, "PUT", path, unique_content(random.randint(5, 200) * KIB)),
             )
 
     async with roles.running(), trio.open_nursery() as nursery:
@@ -66,30 +66,30 @@ async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Repor
         began = trio.current_time()
         for number in range(1, SAMPLES + 1):
             await trio.sleep_until(began + seconds * number / SAMPLES)
-            samples.append(sizes := await trio.to_thread.run_sync(_sample_sizes, roles))
+            samples.append(sizes := await trio.to_thread.run_sync(_sample_disk_and_memory_sizes, roles))
             if number % 10 == 0:
                 say(f"{trio.current_time() - began:.0f} s: {sizes['disks'] // MIB} MiB on the disks")
         puts_per_s = next(puts) / (trio.current_time() - began)
         nursery.cancel_scope.cancel()
-    return evaluate_growth(samples, round(puts_per_s))
+    return build_size_growth_report(samples, round(puts_per_s))
 
 
-def evaluate_growth(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
+def build_size_growth_report(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
     """Build the report from samples of disk usage, database size and memory, in bytes. The number of samples must be a
     multiple of three."""
     thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
     peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
-    growing = [name for name in peaks if _is_growing([[one[name] for one in third] for third in thirds])]
+    growing = [name for name in peaks if _is_size_still_growing([[one[name] for one in third] for third in thirds])]
     return Report(puts_per_s, peaks, growing)
 
 
-def _is_growing(thirds: list[list[int]]) -> bool:
+def _is_size_still_growing(thirds: list[list[int]]) -> bool:
     *earlier, last = thirds
     peak, usual = max(map(max, earlier)), max(median(third) for third in earlier)
     return max(last) > PEAK_GROWTH_MAX * peak or (max(last) > GROWTH_MAX * peak and median(last) > GROWTH_MAX * usual)
 
 
-def _sample_sizes(roles: ClusterProcesses) -> dict[str, int]:
+def _sample_disk_and_memory_sizes(roles: ClusterProcesses) -> dict[str, int]:
     config = roles.config
     members = [config.path(member.directory) for member in config.member]
     return {

@@ -18,7 +18,7 @@ from cluster.identity import OPERATOR_NAME, load_identity
 from cluster.local.create import ClusterOptions
 from metaraft.members.operator import connect_to_members
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan
+from metaraft.members.replacement_state import create_replacement_plan
 from metaraft.protocol.commands.steward import Touch
 from metaraft.storage.member_folder import create_member_files
 
@@ -85,7 +85,9 @@ async def run(
             await trio.sleep(WARM_UP_S)
             latencies.clear()
             began = trio.current_time()
-            await MemberReplacement(operator, node, create_plan(config, node, address="", other_host=False), say).run()
+            await MemberReplacement(
+                operator, node, create_replacement_plan(config, node, address="", other_host=False), say
+            ).run()
             seconds = trio.current_time() - began
             nursery.cancel_scope.cancel()
     finally:

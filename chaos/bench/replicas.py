@@ -9,7 +9,7 @@ from functools import partial
 import trio
 
 from api.core.data.nodes import Nodes
-from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_checked, unique_content
+from chaos.bench.throughput import TargetBucket, for_each_concurrently, send_expecting_success, unique_content
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import CHUNK_DAEMON, FILE_NAME
@@ -22,7 +22,9 @@ async def store_objects(target: TargetBucket, nodes: Nodes, sizes: Sequence[int]
     """Store objects of one chunk each, wait until every chunk daemon has all of them, and return their URL paths."""
     paths = {target.path(target.new_key("chunked")): size for size in sizes}
     await for_each_concurrently(
-        target, paths, lambda connection, path: send_checked(connection, "PUT", path, unique_content(paths[path]))
+        target,
+        paths,
+        lambda connection, path: send_expecting_success(connection, "PUT", path, unique_content(paths[path])),
     )
     with trio.move_on_after(60):
         await wait_for_replicas(nodes, len(paths) * len(nodes.status()))

@@ -20,7 +20,7 @@ import msgspec
 import trio
 
 from api.client.paths import bucket_path
-from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, loaded_key
+from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, key_for_number
 from chaos.bench.comparison import upload_in_parts
 from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import (
@@ -29,12 +29,12 @@ from chaos.bench.throughput import (
     Measurement,
     StreamedContent,
     TargetBucket,
-    fetch_and_discard,
+    fetch_and_discard_object,
     make_get_clients,
     make_put_clients,
     measure_slow_operations,
     measure_throughput,
-    send_checked,
+    send_expecting_success,
     send_json,
     unique_content,
 )
@@ -86,11 +86,11 @@ class ScalingBenchmark:
             load = await BulkLoad.begin(roles)
             for keys in sorted(set(steps)):
                 began, before = trio.current_time(), load.keys
-                await trio.to_thread.run_sync(load.grow_to, keys)
+                await trio.to_thread.run_sync(load.grow_to_key_count, keys)
                 rate = (keys - before) / (trio.current_time() - began)
                 note = f"loaded {rate:,.0f} keys/s; {load.file_bytes / keys:,.0f} bytes per key"
                 await trio.to_thread.run_sync(load.install_on_members)
-                async with _running_target(roles) as target:
+                async with _running_cluster_with_bucket(roles) as target:
                     for name, size, request in _KEY_WORKLOADS:
                         await self._measure_workload(
                             roles, keys, name, 16, size, _make_random_key_clients(target, keys, request), note
@@ -119,7 +119,7 @@ class ScalingBenchmark:
                 self.done(ScalingResult(step=size, size=size, note=note))
                 continue
             with self._new_cluster(ClusterOptions()) as roles:
-                async with _running_target(roles) as target:
+                async with _running_cluster_with_bucket(roles) as target:
                     await self._measure_one_object_size(roles, target, size, copies, multipart_above)
 
     @contextmanager
@@ -131,7 +131,7 @@ class ScalingBenchmark:
     async def _measure_put_and_get(self, step: int, shape: ClusterOptions, clients: int, size: int) -> None:
         stored: list[str] = []
         with self._new_cluster(shape) as roles:
-            async with _running_target(roles) as target:
+            async with _running_cluster_with_bucket(roles) as target:
                 for method, make in (
                     ("PUT", make_put_clients(target, "new", size, stored)),
                     ("GET", make_get_clients(target, stored, size)),
@@ -163,8 +163,8 @@ class ScalingBenchmark:
         await send_json(roles.access(), "PUT", bucket_path("sizes"), {"copies": copies})
         target.bucket = "sizes"
         connection, servers = target.new_connection(), ServerProcesses.from_cluster(roles)
-        await send_checked(connection, "PUT", target.path("warm-up"), StreamedContent(min(size, MIB)))
-        await fetch_and_discard(connection, "GET", target.path("warm-up"), min(size, MIB))
+        await send_expecting_success(connection, "PUT", target.path("warm-up"), StreamedContent(min(size, MIB)))
+        await fetch_and_discard_object(connection, "GET", target.path("warm-up"), min(size, MIB))
         stored: list[str] = []
 
         async def write() -> None:
@@ -172,10 +172,10 @@ class ScalingBenchmark:
             if size > multipart_above:
                 await upload_in_parts(connection, stored[-1], size, min(multipart_above, PART_BYTES_MAX))
             else:
-                await send_checked(connection, "PUT", stored[-1], StreamedContent(size))
+                await send_expecting_success(connection, "PUT", stored[-1], StreamedContent(size))
 
         async def read() -> None:
-            await fetch_and_discard(connection, "GET", random.choice(stored), size)
+            await fetch_and_discard_object(connection, "GET", random.choice(stored), size)
 
         def has_free_space() -> bool:
             total, _, free = shutil.disk_usage(self.folder)
@@ -200,11 +200,11 @@ def fits_on_disk(size: int, total_bytes: int, free_bytes: int) -> bool:
 
     Adds 1 % for checksums and metadata.
     """
-    return not Limits().is_nearly_full(total_bytes, free_bytes - math.ceil(size * 1.01))
+    return not Limits().is_disk_nearly_full(total_bytes, free_bytes - math.ceil(size * 1.01))
 
 
 @asynccontextmanager
-async def _running_target(roles: ClusterProcesses) -> AsyncIterator[TargetBucket]:
+async def _running_cluster_with_bucket(roles: ClusterProcesses) -> AsyncIterator[TargetBucket]:
     async with roles.running():
         with closing(TargetBucket(roles.access(), s3=True, timeout_s=TIMEOUT_S)) as target:
             yield target
@@ -222,14 +222,16 @@ def _make_random_key_clients(target: TargetBucket, keys: int, request: _Request)
 
 
 async def _read_random_key(method: str, target: TargetBucket, connection: Connection, keys: int) -> None:
-    await fetch_and_discard(connection, method, target.path(loaded_key(random.randrange(keys))), OBJECT_BYTES)
+    await fetch_and_discard_object(
+        connection, method, target.path(key_for_number(random.randrange(keys))), OBJECT_BYTES
+    )
 
 
 async def _list_random_page(target: TargetBucket, connection: Connection, keys: int) -> None:
     expected = min(keys, LIST_LIMIT_MAX)
     first = random.randint(0, keys - expected)
-    after = quote(loaded_key(first - 1), safe="") if first else ""
-    page = await send_checked(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
+    after = quote(key_for_number(first - 1), safe="") if first else ""
+    page = await send_expecting_success(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
     if f"<KeyCount>{expected}</KeyCount>".encode() not in page.body:
         raise RuntimeError(
             f"the listing page that starts after {after!r} does not contain the expected {expected} keys"
@@ -237,8 +239,8 @@ async def _list_random_page(target: TargetBucket, connection: Connection, keys: 
 
 
 async def _put_between_loaded_keys(target: TargetBucket, connection: Connection, keys: int) -> None:
-    key = f"{loaded_key(random.randrange(keys))}-{secrets.token_hex(8)}"
-    await send_checked(connection, "PUT", target.path(key), unique_content(SMALL_BYTES))
+    key = f"{key_for_number(random.randrange(keys))}-{secrets.token_hex(8)}"
+    await send_expecting_success(connection, "PUT", target.path(key), unique_content(SMALL_BYTES))
 
 
 _KEY_WORKLOADS: tuple[tuple[str, int, _Request], ...] = (

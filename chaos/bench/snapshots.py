@@ -92,7 +92,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
         restored_is_equal = await bench.download_md5_sums(bucket.bucket) == sums
         say("removing the objects and the snapshots")
         await bench.delete_objects(bucket, keys)
-        space_back_s = await measure_duration_s(bench.delete_snapshots_and_await_gc(bucket))
+        space_back_s = await measure_duration_s(bench.delete_snapshots_and_wait_for_gc(bucket))
         chunks_left = await bench.count_replicas()
         checked = await trio.to_thread.run_sync(partial(cluster.run_command, "check", str(folder), check=False))
         say(f"measuring writes and listings in a bucket with {SNAPSHOTS} snapshots")
@@ -227,7 +227,7 @@ class _SnapshotBenchmark:
             counts.append(await self.count_replicas())
         return counts[-1]
 
-    async def delete_snapshots_and_await_gc(self, bucket: TargetBucket) -> None:
+    async def delete_snapshots_and_wait_for_gc(self, bucket: TargetBucket) -> None:
         """Delete all snapshots of the bucket, and wait until garbage collection has deleted all chunks."""
         path = f"/buckets/{bucket.bucket}/snapshots"
         for snapshot in (await self._call_rest_api("GET", path))["snapshots"]:

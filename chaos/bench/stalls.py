@@ -33,7 +33,7 @@ from chaos.bench.throughput import (
     for_each_concurrently,
     make_get_clients,
     make_put_clients,
-    send_checked,
+    send_expecting_success,
 )
 from chaos.harness.processes import ClusterProcesses
 from cluster.limits import CHUNK_BYTES, MIB
@@ -220,7 +220,7 @@ async def _garbage_collection_scenario(roles: ClusterProcesses, sizes: ScenarioS
         with closing(TargetBucket(roles.access(), s3=True)) as target:
             paths = await store_objects(target, nodes, [2 * roles.config.limits.inline_bytes] * sizes.garbage_objects)
             await for_each_concurrently(
-                target, paths, lambda connection, path: send_checked(connection, "DELETE", path)
+                target, paths, lambda connection, path: send_expecting_success(connection, "DELETE", path)
             )
 
         async def collect() -> CompletedBackgroundWork:
@@ -241,7 +241,7 @@ async def _snapshot_scenario(roles: ClusterProcesses, sizes: ScenarioSizes) -> A
     load = await BulkLoad.begin(roles)
     while (missing := sizes.database_bytes - load.file_bytes) > 0:
         # A key needs less than 500 bytes in the database.
-        await trio.to_thread.run_sync(load.grow_to, load.keys + max(1000, missing // 500))
+        await trio.to_thread.run_sync(load.grow_to_key_count, load.keys + max(1000, missing // 500))
     await trio.to_thread.run_sync(load.install_on_members)
     async with roles.running(), connect_to_cluster(roles.config) as (meta, _), trio.open_nursery() as nursery:
         reader = SnapshotReader(roles.config, await leader_slot(meta))

@@ -225,7 +225,9 @@ def unique_content(size: int) -> bytes | StreamedContent:
     return os.urandom(16) + _cached_random_bytes(MIB)[16:size] if size <= MIB else StreamedContent(size)
 
 
-async def send_checked(connection: Connection, method: str, path: str, body: bytes | StreamedContent = b"") -> Response:
+async def send_expecting_success(
+    connection: Connection, method: str, path: str, body: bytes | StreamedContent = b""
+) -> Response:
     """Send a request and return the response. Raises RuntimeError if the status is 300 or higher."""
     response = await connection.request(method, path, body=body, size=len(body))
     if response.status >= 300:
@@ -239,12 +241,12 @@ async def send_json(access: ConnectionSettings, method: str, path: str, value: o
     Raises RuntimeError if the status is 300 or higher.
     """
     with closing(TargetBucket(access)) as target:
-        return await send_checked(
+        return await send_expecting_success(
             target.new_connection(), method, path, b"" if value is None else msgspec.json.encode(value)
         )
 
 
-async def fetch_and_discard(connection: Connection, method: str, path: str, size: int) -> None:
+async def fetch_and_discard_object(connection: Connection, method: str, path: str, size: int) -> None:
     """GET or HEAD an object, and discard its content. Raises RuntimeError unless the status is 200 and a GET returns
     `size` bytes."""
     response = await connection.request(method, path, count_only=True)
@@ -275,7 +277,7 @@ def make_put_clients(target: TargetBucket, name: str, size: int, stored: list[st
 
         async def put() -> None:
             key = target.new_key(name)
-            await send_checked(connection, "PUT", target.path(key), unique_content(size))
+            await send_expecting_success(connection, "PUT", target.path(key), unique_content(size))
             stored.append(key)
 
         return put
@@ -291,7 +293,7 @@ def make_get_clients(target: TargetBucket, stored: list[str], size: int, method:
         rng = random.Random(client)
 
         async def get() -> None:
-            await fetch_and_discard(connection, method, target.path(rng.choice(stored)), size)
+            await fetch_and_discard_object(connection, method, target.path(rng.choice(stored)), size)
 
         return get
 

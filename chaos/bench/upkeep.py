@@ -20,10 +20,10 @@ from chaos.bench.replicas import replace_disk, store_objects, wait_for_replicas
 from chaos.bench.stalls import HORIZON_S, WORK_S_MAX
 from chaos.bench.throughput import (
     TargetBucket,
-    fetch_and_discard,
+    fetch_and_discard_object,
     for_each_concurrently,
     measure_duration_s,
-    send_checked,
+    send_expecting_success,
 )
 from chaos.harness.processes import ClusterProcesses
 from cluster.limits import KIB
@@ -127,7 +127,7 @@ async def _measure_space_reclaim(
     roles.kill(STEWARD_NAME, signal.SIGSTOP)
     with closing(TargetBucket(roles.access(), s3=True)) as target:
         await for_each_concurrently(
-            target, stored.keys() - kept, lambda connection, path: send_checked(connection, "DELETE", path)
+            target, stored.keys() - kept, lambda connection, path: send_expecting_success(connection, "DELETE", path)
         )
         deletion_s = await _resume_steward_and_await_replicas(roles, len(kept))
         deleted_at = trio.current_time()
@@ -136,7 +136,7 @@ async def _measure_space_reclaim(
                 await trio.sleep(_SPACE_POLL_S)
         space_s = deletion_s + trio.current_time() - deleted_at
         await for_each_concurrently(
-            target, kept, lambda connection, path: fetch_and_discard(connection, "GET", path, stored[path])
+            target, kept, lambda connection, path: fetch_and_discard_object(connection, "GET", path, stored[path])
         )
     return BackgroundTaskSpeed.from_durations(
         deletion_s, fill_s * (1 - len(kept) / len(stored))

@@ -41,9 +41,9 @@ class BackupWorkload:
                 await trio.sleep(pause_s)
         finally:
             with trio.move_on_after(2 * RECOVERY_TIMEOUT_S, shield=True):
-                await self._verify_and_back_up_after_faults()
+                await self._verify_backups_then_make_new()
 
-    async def _verify_and_back_up_after_faults(self) -> None:
+    async def _verify_backups_then_make_new(self) -> None:
         """After the faults, verify the retained backups, and then retry a new backup until it succeeds.
 
         The cluster's status is not `ok` until a failed backup is followed by a successful one. The retained backups are

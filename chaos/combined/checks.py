@@ -14,7 +14,7 @@ RECOVERY_TIMEOUT_S = 300.0
 _ATTEMPTS = 20
 
 
-async def wait_recovered(site: ClusterUnderTest) -> None:
+async def wait_for_cluster_recovery(site: ClusterUnderTest) -> None:
     """Wait until both API processes report the state `ok`, and `trilith check` finds no inconsistency between objects,
     replicas, disks and counters.
 

@@ -42,7 +42,7 @@ class CompressionWorkload(ErasureCodingWorkload):
     async def check(self) -> None:
         """Wait until all objects are compressed, and then verify their content."""
         with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
-            while not await self._compress_and_check_done():  # noqa: ASYNC110 - polls the steward's progress
+            while not await self._compress_bucket_and_check_done():  # noqa: ASYNC110 - polls the steward's progress
                 await trio.sleep(1)
         if waited.cancelled_caught:
             self._site.record_violation(
@@ -57,7 +57,7 @@ class CompressionWorkload(ErasureCodingWorkload):
         """
         return self._random.randbytes(size // 4) + generate_json_logs(self._random, size - size // 4)
 
-    async def _compress_and_check_done(self) -> bool:
+    async def _compress_bucket_and_check_done(self) -> bool:
         meta, deadline = self._site.meta, trio.current_time() + CHANGE_INTERVAL_S
         with suppress(TrilithError):
             await meta.commit(self._COMPRESS, deadline=deadline)

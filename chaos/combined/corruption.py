@@ -28,7 +28,7 @@ class CorruptedReplica(NamedTuple):
     replica: Replica
     inode: int
 
-    def is_undetected(self) -> bool:
+    def is_corruption_undetected(self) -> bool:
         """Return whether the chunk daemon still considers the corrupt replica intact."""
         path, start, layout = self.replica.path, self.replica.start, Layout(self.disk)
         try:

@@ -63,7 +63,7 @@ class EncryptionWorkload:
                     b"",
                     copy_headers(source),
                 )
-            await self._try_read_and_verify(source)
+            await self._try_read_and_verify_object(source)
             await trio.sleep(_PAUSE_S)
 
     async def check(self) -> None:
@@ -72,7 +72,8 @@ class EncryptionWorkload:
         self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         with trio.move_on_after(RECOVERY_TIMEOUT_S) as waited:
             for name in self._possible_contents:
-                while not await self._try_read_and_verify(name):  # noqa: ASYNC110 - the cluster may still be recovering
+                # The cluster may still be recovering.
+                while not await self._try_read_and_verify_object(name):  # noqa: ASYNC110
                     await trio.sleep(_PAUSE_S)
         self._connection.close_nowait()
         if waited.cancelled_caught:
@@ -94,7 +95,7 @@ class EncryptionWorkload:
             if (await self._connection.request("PUT", object_path(name), headers=lines, body=body)).status < 300:
                 self._possible_contents[name], self._unacknowledged_contents[name] = contents, before
 
-    async def _try_read_and_verify(self, name: Name) -> bool:
+    async def _try_read_and_verify_object(self, name: Name) -> bool:
         try:
             response = await self._connection.request("GET", object_path(name))
         except ConnectionFailed:

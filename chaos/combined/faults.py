@@ -32,7 +32,7 @@ DISK_ERROR_TIMEOUT_S = 20.0
 
 async def inject_kill(site: ClusterUnderTest, rng: Random) -> None:
     """Kill a random process, or all members simultaneously, with SIGKILL, and restart them after a delay."""
-    names = site.fault_candidates()
+    names = site.processes_eligible_for_fault()
     victims = [rng.choice(names)] if names else []
     down_s = rng.uniform(0, 2)
     if rng.random() < ALL_MEMBERS_SHARE and {*site.roles.members} <= {*names}:
@@ -41,17 +41,17 @@ async def inject_kill(site: ClusterUnderTest, rng: Random) -> None:
         down_s += ABSENT_AFTER_S
     if victims:
         with site.recording_fault("kill", ", ".join(victims), victims):
-            async with site.harness.killing(victims):
+            async with site.harness.killing_processes(victims):
                 await trio.sleep(down_s)
 
 
 async def inject_pause(site: ClusterUnderTest, rng: Random) -> None:
     """Pause a random process with SIGSTOP for up to four seconds."""
-    names = site.fault_candidates()
+    names = site.processes_eligible_for_fault()
     seconds = rng.uniform(0.3, 4)
     if names:
         name = rng.choice(names)
-        with site.recording_fault("pause", name, [name]), site.harness.pausing(name):
+        with site.recording_fault("pause", name, [name]), site.harness.pausing_process(name):
             await trio.sleep(seconds)
 
 
@@ -59,11 +59,13 @@ async def inject_partition(site: ClusterUnderTest, rng: Random) -> None:
     """Cut a member off from the other members and possibly from the API processes, or cut a chunk daemon off from the
     API processes."""
     members = site.roles.members
-    names = [name for name in site.fault_candidates() if name in members or name in site.daemon_names]
+    names = [name for name in site.processes_eligible_for_fault() if name in members or name in site.daemon_names]
     if not names:
         return
     name = rng.choice(names)
-    links = site.without_faults(site.roles.links_of(name, with_apis=name not in members or rng.random() < 0.5))
+    links = site.select_fault_free_parts(
+        site.roles.links_of_node(name, with_apis=name not in members or rng.random() < 0.5)
+    )
     how, begin = rng.choice([*LINK_BREAKS.items(), ("stalled in one direction", stall_one_direction)])
     await _apply_link_fault(site, "partition", f"links of {name} {how}", links, begin, rng.uniform(1, 5), name)
 
@@ -71,7 +73,11 @@ async def inject_partition(site: ClusterUnderTest, rng: Random) -> None:
 async def inject_slow_links(site: ClusterUnderTest, rng: Random) -> None:
     """Delay or throttle about a third of all network links for a few seconds."""
     nodes = [node.name for node in site.roles.config.nodes]
-    links = [link for link in site.without_faults(site.roles.links_between(nodes, nodes)) if rng.random() < 1 / 3]
+    links = [
+        link
+        for link in site.select_fault_free_parts(site.roles.links_between_groups(nodes, nodes))
+        if rng.random() < 1 / 3
+    ]
     what, begin = rng.choice([*LINK_SLOWDOWNS.items()])
     await _apply_link_fault(site, "slow", f"{len(links)} links with {what}", links, begin, rng.uniform(1, 6))
 
@@ -100,7 +106,7 @@ async def _apply_link_fault(
 
 async def inject_clock_jump(site: ClusterUnderTest, rng: Random) -> None:
     """Shift a random member's wall clock for a few seconds."""
-    names = [name for name in site.roles.members if site.without_faults([f"clock of {name}"])]
+    names = [name for name in site.roles.members if site.select_fault_free_parts([f"clock of {name}"])]
     jump_s, seconds = rng.choice(CLOCK_JUMPS_S), rng.uniform(0.5, 5)
     if names:
         name = rng.choice(names)
@@ -116,7 +122,9 @@ async def inject_disk_error(site: ClusterUnderTest, rng: Random) -> None:
     For a member, one fdatasync fails, which makes the member exit. For a chunk daemon, either one fdatasync fails or
     its disk is full for a few seconds.
     """
-    names = [name for name in site.fault_candidates() if name in site.roles.members or name in site.daemon_names]
+    names = [
+        name for name in site.processes_eligible_for_fault() if name in site.roles.members or name in site.daemon_names
+    ]
     is_full, seconds = rng.random() < 0.5, rng.uniform(1, 4)
     if not names:
         return

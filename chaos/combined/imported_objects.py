@@ -16,7 +16,7 @@ import msgspec
 import trio
 
 from api.client.paths import bucket_path
-from api.protocols.s3.formats.originals import ORIGINAL, original_header
+from api.protocols.s3.formats.originals import ORIGINAL, original_attributes_header
 from api.runtime.http.timestamps import iso_time
 from chaos.combined.checks import RECOVERY_TIMEOUT_S
 from chaos.combined.site import WorkloadCluster
@@ -81,7 +81,7 @@ class ImportWorkload:
         """Verify the versions of all imported keys. Records a violation for any difference."""
         for key, versions in self._versions.items():
             with trio.move_on_after(RECOVERY_TIMEOUT_S) as scope:
-                await self._check_key(key, *versions)
+                await self._check_versions_of_key(key, *versions)
             if scope.cancelled_caught:
                 self._site.record_violation(f"{_BUCKET}/{key} cannot be read, or its oldest version has not expired")
                 return
@@ -107,7 +107,7 @@ class ImportWorkload:
         ]
 
     async def _write(self, key: str, version: _ImportedVersion, headers: str = "") -> None:
-        headers += f"{ORIGINAL}: {original_header(version.original)[ORIGINAL]}\r\n"
+        headers += f"{ORIGINAL}: {original_attributes_header(version.original)[ORIGINAL]}\r\n"
         response = await self._send_with_retries(
             "PUT" if version.body else "DELETE", f"/{_BUCKET}/{key}", version.body, headers
         )
@@ -117,9 +117,9 @@ class ImportWorkload:
         ):
             self._site.record_violation(f"the import of {key} as {version.original} returned {response.body!r}")
 
-    async def _check_key(self, key: str, oldest: _ImportedVersion, *newer: _ImportedVersion) -> None:
+    async def _check_versions_of_key(self, key: str, oldest: _ImportedVersion, *newer: _ImportedVersion) -> None:
         # Waits for the steward to expire the version.
-        while (await self._read(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110
+        while (await self._read_version(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110
             await trio.sleep(_PAUSE_S)
         page = msgspec.json.decode((await self._send_with_retries("GET", f"{_PATH}/versions?prefix={key}")).body)
         listed = [(one["version_id"], one["created"], one.get("etag") or "") for one in reversed(page["versions"])]
@@ -130,12 +130,12 @@ class ImportWorkload:
             found = await self._send_with_retries("GET", f"{_PATH}/alias?at=with-{key}")
             readable.append((msgspec.json.decode(found.body)["alias"], oldest))
         for bucket, version in readable:
-            if (await self._read(bucket, key, version)).body != version.body:
+            if (await self._read_version(bucket, key, version)).body != version.body:
                 self._site.record_violation(
                     f"{bucket}/{key} does not return the imported content for the version {version.original}"
                 )
 
-    async def _read(self, bucket: str, key: str, version: _ImportedVersion) -> Response:
+    async def _read_version(self, bucket: str, key: str, version: _ImportedVersion) -> Response:
         return await self._send_with_retries("GET", f"/{bucket}/{key}?versionId={version.original.version_id}")
 
     async def _send_with_retries(self, method: str, target: str, body: bytes = b"", headers: str = "") -> Response:

@@ -26,7 +26,7 @@ async def add_or_remove_daemon(site: ClusterUnderTest, rng: Random) -> None:
                 await _run_node_command(site, "add")
                 nursery.cancel_scope.cancel()
         return
-    names = [name for name in site.fault_candidates() if name in site.daemon_names]
+    names = [name for name in site.processes_eligible_for_fault() if name in site.daemon_names]
     if not names:
         return
     name = rng.choice(names)

@@ -53,7 +53,7 @@ class NotificationWorkload:
         """The number of distinct events that the webhook has accepted."""
         return sum(map(len, self._arrived.values()))
 
-    async def prepare(self, nursery: trio.Nursery, operator: ConnectionSettings) -> None:
+    async def set_up_bucket_and_webhook(self, nursery: trio.Nursery, operator: ConnectionSettings) -> None:
         """Start the webhook, and create the bucket, the notification target and the notification rule."""
         await nursery.start(self.webhook.run)
         connection = Connection(self._access)

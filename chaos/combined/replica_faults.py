@@ -41,7 +41,7 @@ _DEADLINE_S = 10.0
 
 async def inject_bit_rot(site: ClusterUnderTest, rng: Random) -> None:
     """Corrupt a few replicas on one disk, by flipping a bit, truncating them, or overwriting a part with zeros."""
-    names = site.without_faults(site.daemon_names)
+    names = site.select_fault_free_parts(site.daemon_names)
     how = rng.choice(list(CORRUPTIONS))
     if not names:
         return
@@ -83,7 +83,7 @@ async def _choose_replicas_to_corrupt(site: ClusterUnderTest, name: str, rng: Ra
 
 async def inject_disk_wipe(site: ClusterUnderTest, rng: Random) -> None:
     """Wipe the folder of a random chunk daemon, and bring the empty folder into service as a new disk."""
-    names = site.without_faults(site.daemon_names)
+    names = site.select_fault_free_parts(site.daemon_names)
     is_killed = rng.random() < 0.5
     if not names or not site.wipes_left:
         return
@@ -91,8 +91,8 @@ async def inject_disk_wipe(site: ClusterUnderTest, rng: Random) -> None:
     async with site.disk_lock:
         # Keeps faults away from the daemons, which must finish pending repairs.
         with site.shielding_from_faults(site.daemon_names):
-            is_expendable = await _wait_until_safe_to_wipe(site, name)
-        if not is_expendable or name not in site.fault_candidates():
+            is_expendable = await _wait_until_disk_safe_to_wipe(site, name)
+        if not is_expendable or name not in site.processes_eligible_for_fault():
             return
         site.wipes_left -= 1
         with site.recording_fault("wipe", name, [name]):
@@ -111,7 +111,7 @@ async def inject_disk_wipe(site: ClusterUnderTest, rng: Random) -> None:
             await _replace_disk(site, name)
 
 
-async def _wait_until_safe_to_wipe(site: ClusterUnderTest, name: str) -> bool:
+async def _wait_until_disk_safe_to_wipe(site: ClusterUnderTest, name: str) -> bool:
     """Wait until every chunk on a daemon's disk has an intact replica on another disk. Return False on timeout."""
     with trio.move_on_after(REPAIR_TIMEOUT_S):
         while True:
@@ -132,14 +132,14 @@ async def _has_all_chunks_on_other_disks(site: ClusterUnderTest, name: str) -> b
 async def _replace_disk(site: ClusterUnderTest, name: str) -> None:
     """Run `trilith disk replace`, and start the chunk daemon as soon as the command has prepared its disk."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_start_daemon_when_prepared, site, name)
+        nursery.start_soon(_start_daemon_when_disk_ready, site, name)
         # The error DiskInUse counts as success: it means that an earlier attempt failed after it had committed the
         # replacement.
         if not await site.retry_node_command("replace", name, within_s=REPLACE_TIMEOUT_S, done_if=b"DiskInUse"):
             nursery.cancel_scope.cancel()
 
 
-async def _start_daemon_when_prepared(site: ClusterUnderTest, name: str) -> None:
+async def _start_daemon_when_disk_ready(site: ClusterUnderTest, name: str) -> None:
     format_file = Layout(site.node_folder(name)).format
     while not format_file.exists():  # noqa: ASYNC110 - another process creates the file
         await trio.sleep(0.05)

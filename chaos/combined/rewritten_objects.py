@@ -19,7 +19,7 @@ from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.classes import AddClass
 from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated, Scheme
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 
 STORAGE_CLASS = "STANDARD_IA"
 """The storage class to which the lifecycle rule moves objects. It shares the disks of STANDARD, because the test
@@ -93,4 +93,6 @@ class RewriteWorkload(ErasureCodingWorkload):
         has_class = storage_class_name(version) == (
             STORAGE_CLASS if version.size > TRANSITION_ABOVE_BYTES else STANDARD
         )
-        return has_class and all(map(storage_goal(found.bucket, version).has_target_scheme, version.body.parts))
+        return has_class and all(
+            map(target_storage_format(found.bucket, version).has_target_scheme, version.body.parts)
+        )

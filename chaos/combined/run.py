@@ -16,7 +16,7 @@ import trio
 
 from chaos.combined import faults, replica_faults, violation_report
 from chaos.combined.backups import BackupWorkload
-from chaos.combined.checks import RECOVERY_TIMEOUT_S, check_usage_matches_listing, wait_recovered
+from chaos.combined.checks import RECOVERY_TIMEOUT_S, check_usage_matches_listing, wait_for_cluster_recovery
 from chaos.combined.coded_objects import ErasureCodingWorkload
 from chaos.combined.compressed_objects import CompressionWorkload
 from chaos.combined.encrypted_objects import EncryptionWorkload
@@ -117,7 +117,7 @@ async def run(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.restart_crashed_processes)
             notified = NotificationWorkload(site.roles.access(), harness.run.seed)
-            await notified.prepare(nursery, site.roles.access(operator=True))
+            await notified.set_up_bucket_and_webhook(nursery, site.roles.access(operator=True))
             async with trio.open_nursery() as loading:
                 loading.start_soon(harness.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
@@ -133,7 +133,7 @@ async def run(
                 began = await _inject_faults(site, kinds, minutes, pauses)
                 loading.cancel_scope.cancel()
             harness.say("waiting for the cluster to recover")
-            await wait_recovered(site)
+            await wait_for_cluster_recovery(site)
             # Runs before the other checks, because an inventory report in progress would change the bucket's usage
             # counters.
             await reported.check()
@@ -149,7 +149,9 @@ async def run(
         return _finish_run(site, folder, began, minutes)
 
 
-async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]) -> RunResult:
+async def run_money_transfers(
+    folder: Path, minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
+) -> RunResult:
     """Run the money transfer workload (`chaos.load.bank`) on a new cluster, while injecting kills and partitions.
 
     The chunk daemons get no faults, so that more faults hit the processes that decide transactions.
@@ -165,7 +167,7 @@ async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **opt
                 began = await _inject_faults(site, kinds, minutes, pauses)
             loading.cancel_scope.cancel()
         harness.say("waiting for the cluster to recover")
-        await wait_recovered(site)
+        await wait_for_cluster_recovery(site)
         await _check_bank_workload(site, bank)
         await check_history(harness)
         found.command, found.operations, found.keys = "transfers", len(bank.history), len(ACCOUNTS)
@@ -195,12 +197,12 @@ async def _inject_faults(site: ClusterUnderTest, kinds: Sequence[str], minutes: 
     began."""
     progress = site.harness.load.progress
     with trio.move_on_after(FIRST_WRITES_S_MAX):
-        while progress.acknowledged_count < FIRST_WRITES:
+        while progress.acknowledged_write_count < FIRST_WRITES:
             await progress.wait_for_write_begun_after(trio.current_time())
     began = trio.current_time()
     async with trio.open_nursery() as nursery:
         for kind in kinds:
-            nursery.start_soon(_inject_repeatedly, site, kind, began + 60 * minutes, pauses)
+            nursery.start_soon(_inject_faults_of_kind, site, kind, began + 60 * minutes, pauses)
     return began
 
 
@@ -211,14 +213,16 @@ def _finish_run(site: ClusterUnderTest, folder: Path, began: float, minutes: flo
     found.faults = len(site.faults)
     for fault in site.faults:
         found.increment_count(fault.kind)
-    found.add_sample(run_log.GAP_SAMPLE, site.harness.load.progress.longest_gap_s(began, began + 60 * minutes))
+    found.add_sample(
+        run_log.GAP_SAMPLE, site.harness.load.progress.longest_gap_between_writes_s(began, began + 60 * minutes)
+    )
     found.seconds = round(trio.current_time() - began, 1)
     if found.violations or found.lost:
         violation_report.write_violation_report(folder.parent, site, began)
     return found
 
 
-async def _inject_repeatedly(site: ClusterUnderTest, kind: str, until: float, pauses: float) -> None:
+async def _inject_faults_of_kind(site: ClusterUnderTest, kind: str, until: float, pauses: float) -> None:
     """Inject faults of one kind, one after another, until the time `until`."""
     inject, pause_s_max = FAULT_KINDS[kind]
     rng = Random(f"{site.harness.run.seed} {kind}")

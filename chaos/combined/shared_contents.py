@@ -88,7 +88,7 @@ class SharedChunksWorkload:
         problem."""
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
-                nursery.start_soon(self._read_and_delete, owner)
+                nursery.start_soon(self._verify_and_delete_objects, owner)
         left: list[Replica] = []
         with trio.move_on_after(COLLECTION_TIMEOUT_S):
             # Polls until garbage collection has deleted all replicas.
@@ -99,9 +99,9 @@ class SharedChunksWorkload:
             f"these replicas still exist {COLLECTION_TIMEOUT_S:.0f} s after all their objects were deleted: {left[:10]}"
         )
 
-    async def _read_and_delete(self, owner: _ClientState) -> None:
+    async def _verify_and_delete_objects(self, owner: _ClientState) -> None:
         for key in owner.keys:
-            await _retry_until_success(self._read_and_verify, owner, key)
+            await _retry_until_success(self._read_and_verify_object, owner, key)
         abandoned = {key for key in self._abandoned if key.startswith(f"{owner.number}/")}
         for key in abandoned | owner.keys.keys():
             await _retry_until_success(self._try_request, owner.connection, "DELETE", _object_path(key))
@@ -113,7 +113,7 @@ class SharedChunksWorkload:
             key = owner.rng.choice(list(owner.keys))
             match owner.rng.choices(list(_MIX), list(_MIX.values()))[0]:
                 case "get":
-                    await self._read_and_verify(owner, key)
+                    await self._read_and_verify_object(owner, key)
                 case "delete":
                     await self._write(owner, key, "DELETE", None)
                 case "copy":
@@ -146,7 +146,7 @@ class SharedChunksWorkload:
         else:
             self._site.record_violation(f"{method} {_BUCKET}/{key}: {response.status} {response.body[:300]!r}")
 
-    async def _read_and_verify(self, owner: _ClientState, key: str) -> bool:
+    async def _read_and_verify_object(self, owner: _ClientState, key: str) -> bool:
         """Read a key, and record a violation if its content is not the expected one. Return whether the cluster served
         the request."""
         content = owner.keys[key]

@@ -183,17 +183,17 @@ class ClusterUnderTest:
 
     # ---- tracking which processes and links have a fault
 
-    def without_faults[T: Hashable](self, parts: Sequence[T]) -> list[T]:
+    def select_fault_free_parts[T: Hashable](self, parts: Sequence[T]) -> list[T]:
         """Return the process names or links in `parts` that currently have no fault and are not reserved."""
         return [part for part in parts if not self._busy[part]]
 
-    def fault_candidates(self) -> list[str]:
+    def processes_eligible_for_fault(self) -> list[str]:
         """Return the names of the processes into which a new fault may be injected now."""
         config = self.roles.config
         found: list[str] = []
         for kind, out_max in FAULTY_PROCESSES_MAX.items():
             names = [node.name for node in getattr(config, kind)]
-            idle = self.without_faults(names)
+            idle = self.select_fault_free_parts(names)
             if len(names) - len(idle) < out_max:
                 found += idle
         return [name for name in found if trio.current_time() >= self._rests_until.get(name, 0)]
@@ -229,7 +229,7 @@ class ClusterUnderTest:
         """Restart each process that exits without an injected fault, and record that exit as a violation. Runs until
         cancelled."""
         while True:
-            for name in self.without_faults(list(self.roles.processes)):
+            for name in self.select_fault_free_parts(list(self.roles.processes)):
                 code = self.roles.processes[name].poll()
                 if code is not None:
                     self.record_violation(f"{name} exited unexpectedly with code {code}; see its log")
@@ -277,7 +277,7 @@ class ClusterUnderTest:
 
     def undetected_corrupt_replicas(self) -> list[Replica]:
         """Return the replicas that were corrupted and that their daemons have not detected yet."""
-        self.corrupted_replicas = {damage for damage in self.corrupted_replicas if damage.is_undetected()}
+        self.corrupted_replicas = {damage for damage in self.corrupted_replicas if damage.is_corruption_undetected()}
         return [damage.replica for damage in self.corrupted_replicas]
 
 

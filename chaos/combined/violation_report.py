@@ -79,7 +79,7 @@ def find_first_impossible_operation(operations: Sequence[Operation]) -> Operatio
     low, high = 0, len(ended) - 1
     while low < high:
         middle = (low + high) // 2
-        if check_key_history(_history_as_of(operations, _end_time(ended[middle]))) == "linearizable":
+        if check_key_history(_history_known_at_time(operations, _end_time(ended[middle]))) == "linearizable":
             low = middle + 1
         else:
             high = middle
@@ -90,7 +90,7 @@ def _end_time(operation: Operation) -> float:
     return operation.begin if operation.end is None else operation.end
 
 
-def _history_as_of(operations: Sequence[Operation], moment: float) -> list[Operation]:
+def _history_known_at_time(operations: Sequence[Operation], moment: float) -> list[Operation]:
     """Return the history as it was known at time `moment`. A write whose response came later has an unknown outcome."""
     known = []
     for operation in operations:

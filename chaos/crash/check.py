@@ -92,7 +92,7 @@ def check_recovery(folder: Path, config: Config, steps: dict[int, ReferenceEntry
             step = steps.get(entry.index)
             if step is None or (step.term, step.data) != (entry.term, entry.data):
                 return RecoveredState(error=f"log entry {entry.index} differs from the recorded run")
-        committed = _elect_and_commit(journal, store.applied, config)
+        committed = _elect_member_and_commit_entry(journal, store.applied, config)
         if committed > store.applied:
             store.apply(journal.entries(store.applied + 1, committed + 1, 1 << 40))
         if store.applied <= last:
@@ -106,7 +106,7 @@ def check_recovery(folder: Path, config: Config, steps: dict[int, ReferenceEntry
         return RecoveredState(last=last, applied=before, term=term, voted_for=voted_for)
 
 
-def _elect_and_commit(journal: Journal, applied: int, config: Config) -> int:
+def _elect_member_and_commit_entry(journal: Journal, applied: int, config: Config) -> int:
     """Run Raft until the single member is elected and has committed its first new entry, and return the commit
     index."""
     now = 0.0

@@ -187,7 +187,7 @@ class FileSystemModel:
         if len(changes) > 1:
             for number in changes:
                 yield CrashOutcome(everything - {number})
-        writes = sorted(number for number, change in changes.items() if _can_tear(change))
+        writes = sorted(number for number, change in changes.items() if _can_be_partly_written(change))
         for index in range(subsets if len(changes) > 1 or writes else 0):
             kept = frozenset(number for number in changes if random.random() < 0.5)
             torn = None
@@ -199,7 +199,7 @@ class FileSystemModel:
                 torn = (number, random.randint(1, sectors) * SECTOR_BYTES - change.offset % SECTOR_BYTES)
             yield CrashOutcome(kept, torn)
 
-    def state_key(self, outcome: CrashOutcome) -> object:
+    def crash_state_key(self, outcome: CrashOutcome) -> object:
         """Return a hashable key that identifies the state of the files after a crash with this outcome.
 
         The key consists of the outcome and the version counters of the files' durable content, so keys from different
@@ -233,7 +233,7 @@ class FileSystemModel:
         return found
 
 
-def _can_tear(change: Change | NameChange) -> bool:
+def _can_be_partly_written(change: Change | NameChange) -> bool:
     return isinstance(change, Write) and (change.offset % SECTOR_BYTES) + len(change.data) > 2 * SECTOR_BYTES
 
 

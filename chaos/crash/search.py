@@ -25,7 +25,7 @@ from chaos.crash import trace
 from chaos.crash.check import RecoveredState, ReferenceEntry, describe_lost_state
 from chaos.crash.file_model import CrashOutcome, FileSystemModel
 from chaos.crash.trace import Acknowledgement, SystemCall
-from chaos.crash.workload import operation_number_of
+from chaos.crash.workload import operation_number_from_key
 from cluster.config import FILE_NAME, FORMAT, Config, MemberConfig, dump, load
 from cluster.limits import KIB, MIB, Limits
 from metaraft.journal.records import HEADER_BYTES, RecordKind, SegmentHeader, decode_header
@@ -71,7 +71,7 @@ class Report(msgspec.Struct, kw_only=True):
     violations: list[str] = []
 
 
-class Recording:
+class StraceRecording:
     """An strace recording of a member that runs a workload. It is created in `folder`, which must be empty."""
 
     def __init__(self, folder: Path, operations: int) -> None:
@@ -120,10 +120,10 @@ class Recording:
 
 
 @dataclass
-class Replay:
+class SystemCallReplay:
     """Replays the system calls of a recording on a model of the files."""
 
-    recording: Recording
+    recording: StraceRecording
     files: FileSystemModel
     on_unlink: Callable[[bytes], None] = lambda content: None
     counts: dict[str, int] = field(default_factory=dict)
@@ -135,7 +135,7 @@ class Replay:
     def run(self) -> Iterator[Acknowledgement | None]:
         """Replay all calls. Yield None after each call that changed or synced a file, and yield each
         acknowledgement."""
-        for call in trace.parse_calls(self.recording.trace_file):
+        for call in trace.parse_system_calls(self.recording.trace_file):
             path = trace.parse_descriptor_path(call.argument)
             if path == self.recording.acknowledgements_file and not call.ended:
                 yield Acknowledgement(int(trace.parse_string_arguments(call.argument)[0]))
@@ -217,7 +217,9 @@ class Replay:
         return True
 
 
-def build_reference_log(recording: Recording, folder: Path) -> tuple[list[ReferenceEntry], dict[int, ReferenceEntry]]:
+def build_reference_log(
+    recording: StraceRecording, folder: Path
+) -> tuple[list[ReferenceEntry], dict[int, ReferenceEntry]]:
     """Reconstruct the member's complete log from a recording, to compare crash states with.
 
     Returns all log entries with the set hash after each, and a mapping from each operation to its entry. `folder` is
@@ -234,7 +236,7 @@ def build_reference_log(recording: Recording, folder: Path) -> tuple[list[Refere
             if record.kind == RecordKind.ENTRY:
                 entries[record.index] = record.term, bytes(record.data)
 
-    replay = Replay(recording, recording.initial_files(), collect_entries)
+    replay = SystemCallReplay(recording, recording.initial_files(), collect_entries)
     for _ in replay.run():
         pass
     for content in replay.files.contents_after_crash(
@@ -252,11 +254,11 @@ def build_reference_log(recording: Recording, folder: Path) -> tuple[list[Refere
             store.apply([Entry(index, term, data)])
             steps.append(ReferenceEntry(index, term, data, store.summarize().set_hash))
             for raw in _decode_batch(data).envelopes if data else ():
-                entry_by_operation.setdefault(operation_number_of(_decode_envelope(raw).key), steps[-1])
+                entry_by_operation.setdefault(operation_number_from_key(_decode_envelope(raw).key), steps[-1])
     return steps, entry_by_operation
 
 
-class CheckerProcess:
+class RecoveryCheckerProcess:
     """Runs `chaos.crash.check` in a subprocess, which is restarted if it crashes."""
 
     def __init__(self, config_file: Path, steps_file: Path) -> None:
@@ -292,7 +294,9 @@ class CheckerProcess:
 class CrashStateSearch:
     """Enumerates and checks the crash states of a recording. The same seed always produces the same states."""
 
-    def __init__(self, recording: Recording, model_class: type[FileSystemModel], *, subsets: int, seed: int) -> None:
+    def __init__(
+        self, recording: StraceRecording, model_class: type[FileSystemModel], *, subsets: int, seed: int
+    ) -> None:
         self._recording = recording
         self._model_class = model_class
         self._subsets = subsets
@@ -307,7 +311,7 @@ class CrashStateSearch:
     def run(
         self,
         entry_by_operation: dict[int, ReferenceEntry],
-        checker: CheckerProcess,
+        checker: RecoveryCheckerProcess,
         folder: Path,
         stride: int,
         say: Callable[[str], None],
@@ -320,7 +324,7 @@ class CrashStateSearch:
             if number % stride:
                 continue
             report.states += 1
-            found, seen = self._check_state_cached(files, choice, checker, folder, report)
+            found, seen = self._check_crash_state_with_cache(files, choice, checker, folder, report)
             wrong = "" if seen else found.error
             last = max(
                 (entry_by_operation[operation] for operation in acknowledged), key=lambda step: step.index, default=None
@@ -334,7 +338,7 @@ class CrashStateSearch:
 
     def _iterate_crash_states(self, report: Report) -> Iterator[tuple[set[int], FileSystemModel, CrashOutcome]]:
         replay, rng = (
-            Replay(self._recording, self._recording.initial_files(self._model_class)),
+            SystemCallReplay(self._recording, self._recording.initial_files(self._model_class)),
             random.Random(self._seed),
         )
         acknowledged: set[int] = set()
@@ -347,12 +351,17 @@ class CrashStateSearch:
                 yield acknowledged, replay.files, choice
         report.calls = dict(sorted(replay.counts.items()))
 
-    def _check_state_cached(
-        self, files: FileSystemModel, choice: CrashOutcome, checker: CheckerProcess, folder: Path, report: Report
+    def _check_crash_state_with_cache(
+        self,
+        files: FileSystemModel,
+        choice: CrashOutcome,
+        checker: RecoveryCheckerProcess,
+        folder: Path,
+        report: Report,
     ) -> tuple[RecoveredState, bool]:
         """Check a crash state unless an equal state was checked before. Return the result, and whether it is the cached
         result of that earlier check."""
-        identity = files.state_key(choice)
+        identity = files.crash_state_key(choice)
         if identity in self._results_by_state:
             return self._results_by_state[identity], True
         write_crash_state(folder, self._recording.member_folder, files.contents_after_crash(choice))
@@ -373,7 +382,7 @@ def write_crash_state(folder: Path, root: Path, contents: dict[PurePath, bytes])
 
 
 def check_crash_states(
-    recording: Recording,
+    recording: StraceRecording,
     *,
     subsets: int,
     seed: int,
@@ -399,5 +408,5 @@ def check_crash_states(
             f"there are {total} crash states"
         )
         stride = 1 if states_max is None else max(1, total // states_max)
-        with contextlib.closing(CheckerProcess(recording.config_file, work / "steps")) as checker:
+        with contextlib.closing(RecoveryCheckerProcess(recording.config_file, work / "steps")) as checker:
             return crashes.run(entry_by_operation, checker, work / "state", stride, say)

@@ -49,7 +49,7 @@ _UNFINISHED_CALL = re.compile(r"^(\w+)\((.*) <unfinished \.\.\.>$", re.DOTALL)
 _RESUMED_CALL = re.compile(r"^<\.\.\. (\w+) resumed>(.*)\) += (-?\d+)", re.DOTALL)
 
 
-def parse_calls(record: Path) -> Iterator[SystemCall]:
+def parse_system_calls(record: Path) -> Iterator[SystemCall]:
     """Parse the output of `strace -f -y -xx`, and yield one event for the start and one for the end of each system
     call."""
     begun: dict[int, tuple[str, str]] = {}

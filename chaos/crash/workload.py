@@ -32,12 +32,12 @@ CLIENTS = 3
 DEADLINE_S = 60.0
 
 
-def idempotency_key_of(operation: int) -> bytes:
+def idempotency_key_for_operation(operation: int) -> bytes:
     """Return the idempotency key for an operation number. The key identifies the operation in the log."""
     return operation.to_bytes(16, "big")
 
 
-def operation_number_of(key: bytes) -> int:
+def operation_number_from_key(key: bytes) -> int:
     """Return the operation number that an idempotency key encodes."""
     return int.from_bytes(key, "big")
 
@@ -72,14 +72,16 @@ async def run(config: Config, operations: int, marks: int) -> None:
             # A refused metadata command gets a Raft log entry like a successful one, so it counts as acknowledged.
             with contextlib.suppress(Refused):
                 await client.commit(
-                    make_command(operation, bucket_id), key=idempotency_key_of(operation), deadline=request_deadline()
+                    make_command(operation, bucket_id),
+                    key=idempotency_key_for_operation(operation),
+                    deadline=request_deadline(),
                 )
             os.write(marks, b"%d\n" % operation)
 
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         created = await client.commit(
-            CreateBucket("b", "o", Replicated(3)), key=idempotency_key_of(1), deadline=request_deadline()
+            CreateBucket("b", "o", Replicated(3)), key=idempotency_key_for_operation(1), deadline=request_deadline()
         )
         os.write(marks, b"1\n")
         for part in (range(2, pause_after + 1), range(pause_after + 1, operations + 1)):

@@ -84,7 +84,7 @@ async def _inject_clock_fault(harness: Harness[ClusterProcesses], seconds: float
     began = trio.current_time()
     match target:
         case "restart":
-            async with harness.killing(names):
+            async with harness.killing_processes(names):
                 harness.set_clocks(names, jump_s)
             await trio.sleep(seconds)
         case "strobe":
@@ -100,11 +100,11 @@ async def _inject_clock_fault(harness: Harness[ClusterProcesses], seconds: float
             harness.set_clocks(names, 0)
             await trio.sleep(seconds)
     await harness.wait_for_writes_to_resume(began)
-    await harness.wait_recovered()
+    await harness.wait_for_cluster_recovery()
     ended = trio.current_time()
     if target != "restart":
-        harness.run.add_sample("terms", await harness.raft_terms_since(leader))
-    harness.run.add_sample("served_share", harness.load.progress.available_share(began, ended))
+        harness.run.add_sample("terms", await harness.count_new_raft_terms(leader))
+    harness.run.add_sample("served_share", harness.load.progress.share_of_time_with_writes(began, ended))
     harness.say(f"{number + 1}: clock fault `{target}`, shifted by {jump_s:+g} s on {', '.join(names)}")
     return began
 

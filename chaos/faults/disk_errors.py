@@ -65,7 +65,7 @@ async def run(folder: Path, target: str, fault: SyscallFault, **options: Unpack[
     return found
 
 
-def tracer_pid_of(pid: int) -> int:
+def read_tracer_pid(pid: int) -> int:
     """Return the pid of the process that traces `pid`, or 0 if it is not traced (TracerPid in proc(5))."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("TracerPid:"))
@@ -125,7 +125,7 @@ async def _inject_syscall_failure(harness: Harness[ClusterProcesses], fault: Sys
     """
     roles, call, nth = harness.cluster, fault.call, fault.first + number
     leader = (await harness.members.wait_for_leader()).name
-    [victim] = harness.choose_victims(harness.run.target, leader, number)
+    [victim] = harness.choose_nodes_for_fault(harness.run.target, leader, number)
     ended = partial(wait_for_member_exit, is_serving=lambda: bool(roles.log_entries(victim, "ready")))
     if victim == leader:
         process = roles.processes[victim]
@@ -137,7 +137,7 @@ async def _inject_syscall_failure(harness: Harness[ClusterProcesses], fault: Sys
         tracing = ["strace", "-f", "-q", "-D", f"--trace={call}", injection, "-o", "/dev/null"]
         roles.start(victim, wait=False, wrap=tracing)
         process = roles.processes[victim]
-        reached = await ended(process, traced=lambda: tracer_pid_of(process.pid) != 0)
+        reached = await ended(process, traced=lambda: read_tracer_pid(process.pid) != 0)
     failed = trio.current_time()
     if reached:
         code, logged = process.returncode, roles.log_entries(victim, "disk_failed")
@@ -152,7 +152,7 @@ async def _inject_syscall_failure(harness: Harness[ClusterProcesses], fault: Sys
         await trio.to_thread.run_sync(roles.stop, victim)
         harness.run.increment_count("calls not reached")
     await harness.restart(victim)
-    await harness.wait_recovered()
+    await harness.wait_for_cluster_recovery()
     harness.say(
         f"{call} call number {nth} of {victim}: {'failed, and the member exited' if reached else 'was never made'}"
     )

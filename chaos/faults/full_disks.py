@@ -102,13 +102,13 @@ async def run(
                 say(line.decode(errors="replace"))
         code = await process.wait()
     finally:
-        await _terminate(process)
+        await _terminate_subprocess(process)
     if code != 0:
         raise subprocess.CalledProcessError(code, program)
     return msgspec.json.decode(report.read_bytes(), type=RunResult)
 
 
-async def _terminate(process: trio.Process) -> None:
+async def _terminate_subprocess(process: trio.Process) -> None:
     """If the subprocess is still running, send it SIGTERM so that it stops its cluster, and kill it after a timeout."""
     with trio.CancelScope(shield=True):
         if process.poll() is None:
@@ -129,12 +129,12 @@ class _SmallFileSystems:
     def mount(self) -> None:
         for mount_point in self.mount_points:
             _copy_tree(mount_point, _sibling_path(mount_point, "aside"))
-            self._mount_at(mount_point)
+            self._mount_file_system(mount_point)
             disable_copy_on_write(mount_point)  # turns off copy-on-write on btrfs, as is done for a new member
             _copy_tree(_sibling_path(mount_point, "aside"), mount_point)
             shutil.rmtree(_sibling_path(mount_point, "aside"))
 
-    def _mount_at(self, mount_point: Path) -> None:
+    def _mount_file_system(self, mount_point: Path) -> None:
         size = DISK_BYTES[self.file_system]
         if self.file_system == "tmpfs":
             _run_command("mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", mount_point)
@@ -146,7 +146,7 @@ class _SmallFileSystems:
         _run_command("mount", "-o", "loop", image, mount_point)
 
     def unmount(self) -> None:
-        self.free_space()
+        self.delete_ballast()
         for mount_point in self.mount_points:
             _copy_tree(mount_point, _sibling_path(mount_point, "aside"))
             _run_command("umount", mount_point)
@@ -154,12 +154,12 @@ class _SmallFileSystems:
             shutil.rmtree(mount_point)
             _sibling_path(mount_point, "aside").rename(mount_point)
 
-    def fill(self) -> None:
+    def fill_with_ballast(self) -> None:
         for mount_point in self.mount_points:
             with (mount_point / "ballast").open("ab") as file:
                 _allocate_all_free_space(file.fileno(), mount_point)
 
-    def free_space(self) -> None:
+    def delete_ballast(self) -> None:
         for mount_point in self.mount_points:
             (mount_point / "ballast").unlink(missing_ok=True)
 
@@ -247,9 +247,9 @@ class _FullDiskInjector:
                     with suppress(Unavailable, OutcomeUnknown):
                         await operator.transfer_leadership(slot)
                 began = trio.current_time()
-                self.disks.fill()
+                self.disks.fill_with_ballast()
                 behind = await write_until("fall behind", lambda lag: lag > 4 * LAG_ENTRIES_MAX)
-                self.disks.free_space()
+                self.disks.delete_ballast()
                 resumed = await write_until("catch up", lambda lag: lag <= LAG_ENTRIES_MAX)
             finally:
                 connection.close_nowait()
@@ -270,7 +270,7 @@ class _FullDiskInjector:
         try:
             await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
             began = trio.current_time()
-            self.disks.fill()
+            self.disks.fill_with_ballast()
             refused = await self._wait_for_status(connection, "PUT", {507}, REFUSED_S_MAX)
             await self._wait_for_status(connection, "GET", {200}, REFUSED_S_MAX)
             await trio.sleep(FULL_S_MIN)
@@ -278,7 +278,7 @@ class _FullDiskInjector:
             deleted = await self._wait_for_status(connection, "DELETE", {204}, REFUSED_S_MAX)
             deletes = await self._delete_until_refused()
             await self._wait_for_status(connection, "GET", {404}, REFUSED_S_MAX)
-            self.disks.free_space()
+            self.disks.delete_ballast()
             resumed = await self._wait_for_status(connection, "PUT", {200, 201}, RESUMED_S_MAX)
         finally:
             connection.close_nowait()

@@ -99,7 +99,7 @@ class Harness[C: LocalCluster | ClusterProcesses]:
     # ---- faults
 
     @asynccontextmanager
-    async def killing(self, names: Sequence[str]) -> AsyncIterator[bool]:
+    async def killing_processes(self, names: Sequence[str]) -> AsyncIterator[bool]:
         """Kill processes with SIGKILL, and wait at the end of the context until they run again.
 
         Yields False if one of the processes was not running.
@@ -116,7 +116,7 @@ class Harness[C: LocalCluster | ClusterProcesses]:
                     await trio.sleep(0.05)
 
     @contextmanager
-    def pausing(self, name: str) -> Iterator[bool]:
+    def pausing_process(self, name: str) -> Iterator[bool]:
         """Pause a process with SIGSTOP while the context is active. Yields False if the process was not running."""
         try:
             yield self.send_signal(name, signal.SIGSTOP) is not None
@@ -163,7 +163,7 @@ class Harness[C: LocalCluster | ClusterProcesses]:
         await trio.sleep(self.random.uniform(shortest_s, longest_s))
         return await self.members.wait_for_leader()
 
-    def choose_victims(self, kind: str, leader: str, number: int) -> list[str]:
+    def choose_nodes_for_fault(self, kind: str, leader: str, number: int) -> list[str]:
         """Return the names of the nodes that fault `number` hits.
 
         For the kind `all`, these are all nodes. For other kinds, successive faults rotate through the nodes of that
@@ -186,13 +186,13 @@ class Harness[C: LocalCluster | ClusterProcesses]:
         await self.load.progress.wait_for_write_begun_after(since)
         return trio.current_time() - since
 
-    async def wait_recovered(self) -> None:
+    async def wait_for_cluster_recovery(self) -> None:
         """Wait until all processes are up and all members follow one leader. Raises trio.TooSlowError on timeout."""
         if isinstance(self.cluster, LocalCluster):
-            await self.cluster.wait_all_up()
+            await self.cluster.wait_until_all_nodes_up()
         await self.members.wait_until_all_follow_leader()
 
-    async def raft_terms_since(self, leader: MemberStatus) -> int:
+    async def count_new_raft_terms(self, leader: MemberStatus) -> int:
         """Return the number of Raft terms that have begun since the status `leader` was taken."""
         return (await self.members.wait_for_leader()).term - leader.term
 
@@ -268,7 +268,9 @@ async def run_fault_rounds(harness: Harness[Any], extent: RunLength, inject: Inj
         nursery.cancel_scope.cancel()
     stops = [*(start for start, _ in rounds[1:]), stopped]
     gaps = [
-        load.progress.longest_gap_s(start, stop) for (start, fault), stop in zip(rounds, stops, strict=True) if fault
+        load.progress.longest_gap_between_writes_s(start, stop)
+        for (start, fault), stop in zip(rounds, stops, strict=True)
+        if fault
     ]
     run.faults = len(gaps)
     run.samples[run_log.GAP_SAMPLE] = [round(gap, 4) for gap in gaps]
@@ -285,8 +287,8 @@ async def check_history(harness: Harness[Any]) -> None:
     load, run = harness.load, harness.run
     harness.say(f"reading {len(load.history.operations)} keys, and checking the history")
     await load.read_back_all_keys()
-    await _check_members_agree(harness)
-    run.acknowledged_writes = load.progress.acknowledged_count
+    await _check_members_have_same_rows(harness)
+    run.acknowledged_writes = load.progress.acknowledged_write_count
     run.operations = sum(len(operations) for operations in load.history.operations.values())
     run.keys = len(load.history.operations)
     run.outcomes = dict(sorted(load.history.counts.items()))
@@ -312,10 +314,10 @@ async def repeat_fault_until_effective(inject: InjectRound, number: int, run: Ru
     raise RuntimeError(f"{MISSED_MAX} faults in a row missed their target")
 
 
-async def _check_members_agree(harness: Harness[Any]) -> None:
+async def _check_members_have_same_rows(harness: Harness[Any]) -> None:
     """Check that all members reach the same log index with the same rows. The load must have stopped."""
     try:
-        if not await harness.members.wait_and_compare_rows():
+        if not await harness.members.compare_rows_after_catch_up():
             harness.record_violation("members that have applied the same log have different database rows")
     except trio.TooSlowError:
         harness.record_violation("the members did not reach the same log index, although all writes had stopped")

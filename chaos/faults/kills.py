@@ -36,12 +36,12 @@ async def run(
 async def _inject_kill(harness: Harness[LocalCluster], number: int) -> float | None:
     leader, target = await harness.sleep_and_get_leader(0.3, 1.5), harness.run.target
     nth, kind = divmod(number, len(KINDS)) if target == "each" else (number, KINDS.index(target))
-    victims = harness.choose_victims(KINDS[kind], leader.name, nth)
-    async with harness.killing(victims) as is_hit:
+    victims = harness.choose_nodes_for_fault(KINDS[kind], leader.name, nth)
+    async with harness.killing_processes(victims) as is_hit:
         killed = trio.current_time()
         silence = await harness.wait_for_writes_to_resume(killed)
-    await harness.wait_recovered()
-    terms = await harness.raft_terms_since(leader)
+    await harness.wait_for_cluster_recovery()
+    terms = await harness.count_new_raft_terms(leader)
     if not is_hit or (leader.name in victims and terms == 0):
         return None
     harness.run.add_sample(SILENCE_SAMPLE, silence)

@@ -50,7 +50,7 @@ async def run(
     of a fault."""
     network = ProxiedCluster(folder, ClusterOptions(transport="tcp"), options["seed"])
     async with running_harness(network, "net", target, **options) as harness, trio.open_nursery() as nursery:
-        monitor = LeaderMonitor(harness.members, harness.load.history, network.are_connected)
+        monitor = LeaderMonitor(harness.members, harness.load.history, network.are_members_connected)
         nursery.start_soon(monitor.run)
         began = recovered = trio.current_time()
 
@@ -67,7 +67,7 @@ async def run(
     return found
 
 
-async def wait_for_step_down(is_leader: Callable[[], Awaitable[bool]], longest_s: float) -> float | None:
+async def wait_for_leader_step_down(is_leader: Callable[[], Awaitable[bool]], longest_s: float) -> float | None:
     """Wait until a cut-off leader steps down, and return the elapsed seconds, or None if it is still the leader after
     `longest_s`.
 
@@ -100,15 +100,15 @@ async def _inject_network_fault(
             await during()
         harness.cluster.heal()
         healed = trio.current_time()
-    await harness.wait_recovered()
+    await harness.wait_for_cluster_recovery()
     recovered = trio.current_time()
     led_s, unled_s = monitor.seconds_with_and_without_leader(began, recovered)
     run.add_sample("whole_again_s", recovered - healed)
-    run.add_sample("terms", await harness.raft_terms_since(leader))
+    run.add_sample("terms", await harness.count_new_raft_terms(leader))
     run.add_sample("unled_s", unled_s)
     if led_s + unled_s:
         run.add_sample("led_share", led_s / (led_s + unled_s))
-    run.add_sample("served_share", served := harness.load.progress.available_share(began, recovered))
+    run.add_sample("served_share", served := harness.load.progress.share_of_time_with_writes(began, recovered))
     for name, process in harness.cluster.processes.items():
         if process.poll() is not None:
             harness.record_violation(f"{name} exited with code {process.returncode} during a network fault")
@@ -126,13 +126,13 @@ def _start_network_fault(
     network, rng = harness.cluster, harness.random
     followers = [name for name in network.members if name != leader]
     rng.shuffle(followers)
-    first, links = followers[0], network.links_between(network.members, network.members)
+    first, links = followers[0], network.links_between_groups(network.members, network.members)
     during: DuringFaultTask = trio.sleep_forever
     change: LinkFault
     match harness.run.target:
         case "minority" | "majority" as target:
             alone, with_api = leader if target == "minority" else first, rng.random() < 0.5
-            links, (how, change) = network.links_of(alone, with_apis=with_api), rng.choice([*LINK_BREAKS.items()])
+            links, (how, change) = network.links_of_node(alone, with_apis=with_api), rng.choice([*LINK_BREAKS.items()])
             what = f"all links of {alone} {how}{', also from the API' if with_api else ''}"
             during = partial(_check_isolated_member, harness, alone, is_leader=alone == leader)
         case "one-way":
@@ -144,7 +144,7 @@ def _start_network_fault(
             )[number % 4]
             links, change = [network.links[pair] for pair in pairs], stall_one_direction
         case "partial":
-            links, (how, change) = network.links_between([leader], [first]), rng.choice([*LINK_BREAKS.items()])
+            links, (how, change) = network.links_between_groups([leader], [first]), rng.choice([*LINK_BREAKS.items()])
             what = f"links between {leader} and {first} {how}"
         case "slow":
             what, change = [*LINK_SLOWDOWNS.items()][number % len(LINK_SLOWDOWNS)]
@@ -182,7 +182,7 @@ async def _check_isolated_member(harness: Harness[ProxiedCluster], name: str, *,
 
     async def commit_forever() -> None:
         while True:
-            if await harness.members.try_commit(slot, timeout_s=1.0):
+            if await harness.members.try_commit_no_op(slot, timeout_s=1.0):
                 harness.record_violation(
                     f"the member in slot {slot} acknowledged a commit while it was cut off from the majority"
                 )
@@ -198,7 +198,7 @@ async def _check_isolated_member(harness: Harness[ProxiedCluster], name: str, *,
             nursery.start_soon(probe)
         if is_leader:
             longest_s = harness.cluster.config.timings.leader_fallback_s + STEP_DOWN_SLACK_S
-            if (took := await wait_for_step_down(is_still_leader, longest_s)) is None:
+            if (took := await wait_for_leader_step_down(is_still_leader, longest_s)) is None:
                 harness.record_violation(
                     f"the leader in slot {slot} was cut off from the majority, but did not step down within "
                     f"{longest_s:.1f} s"
@@ -209,7 +209,7 @@ async def _check_isolated_member(harness: Harness[ProxiedCluster], name: str, *,
 
 async def _stall_links_one_by_one(harness: Harness[ProxiedCluster], links: list[Proxy], duration_s: float) -> None:
     """Stall the links one by one, and release them in a different order (like FoundationDB's swizzle-clogging)."""
-    for change in (Proxy.hold, Proxy.heal):
+    for change in (Proxy.hold_back_data, Proxy.heal):
         harness.random.shuffle(links)
         for link in links:
             change(link)
@@ -222,7 +222,7 @@ async def _stall_links_randomly(harness: Harness[ProxiedCluster], links: Sequenc
     async def stall(link: Proxy) -> None:
         while True:
             await trio.sleep(harness.random.expovariate(1 / (STALL_S * 19)))
-            link.hold()
+            link.hold_back_data()
             await trio.sleep(STALL_S)
             link.heal()
 

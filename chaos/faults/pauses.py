@@ -50,8 +50,8 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
     if harness.run.target != "leader":
         await trio.sleep(max(seconds, SETTLED_S))
         leader = await harness.members.wait_for_leader()
-    [victim] = harness.choose_victims(harness.run.target, leader.name, number)
-    if victim == leader.name and not await _read_directly(harness, leader, harness.load.keys_in_use()[0]):
+    [victim] = harness.choose_nodes_for_fault(harness.run.target, leader.name, number)
+    if victim == leader.name and not await _read_key_from_member(harness, leader, harness.load.keys_in_use()[0]):
         # The pause does not count: the member lost the leadership, or reads sent directly to it cannot reach it.
         return None
 
@@ -59,7 +59,7 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
         harness.run.add_sample(SILENCE_SAMPLE, silence := await harness.wait_for_writes_to_resume(began))
         harness.say(f"{number + 1}: {victim} was paused for {seconds:g} s; writes resumed after {silence:.2f} s")
 
-    with harness.pausing(victim) as is_hit:
+    with harness.pausing_process(victim) as is_hit:
         if not is_hit:
             return None
         began = trio.current_time()
@@ -69,7 +69,7 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
             if victim == leader.name:
                 await _resume_leader_and_read(harness, leader)
     ended, settled = trio.current_time(), began + min(SETTLED_S, seconds / 2)
-    await harness.wait_recovered()
+    await harness.wait_for_cluster_recovery()
     for name, start, stop in (("before_p99_ms", quiet, began), ("paused_p99_ms", settled, ended)):
         if victim != leader.name and (latency := harness.load.progress.latency_quantile(start, stop, 0.99)) is not None:
             harness.run.add_sample(name, latency * 1000)
@@ -84,21 +84,21 @@ async def _resume_leader_and_read(harness: Harness[LocalCluster], leader: Member
         reads = 0
         while reads < READS_MIN or trio.current_time() < end:
             keys, reads = harness.load.keys_in_use(), reads + 1
-            await _read_directly(
+            await _read_key_from_member(
                 harness, leader, keys[(reader + harness.run.increment_count("direct reads", 0)) % len(keys)]
             )
             await trio.sleep(READ_INTERVAL_S)
 
     async with trio.open_nursery() as nursery:
         for key in harness.load.keys_in_use():
-            nursery.start_soon(_read_directly, harness, leader, key)
+            nursery.start_soon(_read_key_from_member, harness, leader, key)
         await trio.sleep(0.05)  # lets the reads arrive in the paused leader's socket buffer
         harness.send_signal(leader.name, signal.SIGCONT)
         for reader in range(READERS):
             nursery.start_soon(read_until, trio.current_time() + READ_AFTER_RESUME_S, reader)
 
 
-async def _read_directly(harness: Harness[LocalCluster], member: MemberStatus, key: str) -> bool:
+async def _read_key_from_member(harness: Harness[LocalCluster], member: MemberStatus, key: str) -> bool:
     answered = await harness.read_from_member(member.slot, key, timeout_s=5.0)
     harness.run.increment_count("direct reads")
     harness.run.increment_count("direct reads answered", answered)

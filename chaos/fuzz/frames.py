@@ -16,7 +16,7 @@ from typing import Any
 import msgspec
 import trio
 
-from chaos.fuzz.mutations import mutate_bytes, split_randomly
+from chaos.fuzz.mutations import mutate_bytes, split_bytes_randomly
 from chaos.fuzz.run import CASES_PER_CONNECTION, RESPONSE_TIMEOUT_S, BatchOutcome
 from chaos.fuzz.values import RandomValueGenerator, encode
 from chunkd.protocol import messages as chunk_messages
@@ -162,7 +162,7 @@ class FrameFuzzer:
         kind = _METHODS[service][method]
         body, data = self._generate_body(random, kind, node)
         if kind in _TRUSTED_TYPES:
-            body = _make_undecodable(random, body, kind)
+            body = _mutate_body_until_undecodable(random, body, kind)
         elif random.random() < _BODY_DAMAGE_SHARE:
             body = mutate_bytes(random, body, _TOKENS)
         request_id = number % 2**32
@@ -205,7 +205,7 @@ class FrameFuzzer:
             fields = {name: known[name] for name in value.__struct_fields__ if name in known}
             value = msgspec.structs.replace(value, **fields)
             if isinstance(value, chunk_messages.PutRequest):
-                return encode(value), split_randomly(random, content)
+                return encode(value), split_bytes_randomly(random, content)
         return encode(value), []
 
     async def send(self, cases: Sequence[FrameCase]) -> BatchOutcome:
@@ -223,13 +223,13 @@ class FrameFuzzer:
                     async with trio.open_nursery() as nursery:
                         answered = trio.Event()
                         nursery.start_soon(_receive_responses, stream, first.is_transfer, calls, answered, sent)
-                        for piece in split_randomly(
+                        for piece in split_bytes_randomly(
                             random, b"".join(case.frame for case in cases if case.awaited_request_id is not None)
                         ):
                             await stream.send_all(piece)
                         if calls:
                             await answered.wait()
-                        for piece in split_randomly(
+                        for piece in split_bytes_randomly(
                             random, b"".join(case.frame for case in cases if case.awaited_request_id is None)
                         ):
                             await stream.send_all(piece)
@@ -287,7 +287,7 @@ async def _receive_responses(
         answered.set()
 
 
-def _make_undecodable(random: Random, body: bytes, kind: Any) -> bytes:
+def _mutate_body_until_undecodable(random: Random, body: bytes, kind: Any) -> bytes:
     """Mutate `body` until it cannot be decoded as the type `kind`, and return the result."""
     while True:
         body = mutate_bytes(random, body, _TOKENS)

@@ -87,7 +87,7 @@ class DriveFuzzer:
         self._folders, self._variables, self._seed = folders, variables, seed
         self._subjects = dict(_list_fuzzable_files(Volume(folders, variables), folders[0]))
         self._paths = sorted(self._subjects)
-        self._expected = {subject: self._read_as_import(*subject) for subject in {*self._subjects.values()}}
+        self._expected = {subject: self._read_drives_like_importer(*subject) for subject in {*self._subjects.values()}}
 
     def collect_failures(self) -> list[str]:
         """Return an empty list, because `send` already detects every failure of the code under test."""
@@ -141,7 +141,7 @@ class DriveFuzzer:
 
     def _check_case(self, case: CorruptFileCase) -> str:
         subject = self._subjects[case.path]
-        if (found := self._read_as_import(*subject)) == self._expected[subject]:
+        if (found := self._read_drives_like_importer(*subject)) == self._expected[subject]:
             return "equal"
         if not case.is_forged:
             assert len(case.contents) > 1 or len(self._folders) == 1, (
@@ -159,7 +159,7 @@ class DriveFuzzer:
                 file.write_bytes(raw)
             yield
 
-    def _read_as_import(self, bucket: str, key: str) -> object:
+    def _read_drives_like_importer(self, bucket: str, key: str) -> object:
         """Read an object's versions, a bucket's settings, or a part of `.minio.sys`, as an import would.
 
         Returns None if the reader reports corruption.
@@ -202,8 +202,8 @@ def verified_md5(client: DriveClient, bucket: str, version: Version) -> str | No
 
 
 def _list_fuzzable_files(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, str]]]:
-    """Yield each file to fuzz on one drive, with the bucket and key for which `DriveFuzzer._read_as_import` reads that
-    file."""
+    """Yield each file to fuzz on one drive, with the bucket and key for which `DriveFuzzer._read_drives_like_importer`
+    reads that file."""
     resources_by_path = {
         f"{MINIO_SYSTEM_FOLDER}/{name}": (MINIO_SYSTEM_FOLDER, "")
         for name in ("format.json", "pool.bin", "config/config.json")

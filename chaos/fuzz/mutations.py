@@ -31,7 +31,7 @@ def mutate_bytes(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
     return data
 
 
-def split_randomly(random: Random, data: bytes, most: int = 4) -> list[bytes]:
+def split_bytes_randomly(random: Random, data: bytes, most: int = 4) -> list[bytes]:
     """Split `data` at random positions into at most `most` non-empty pieces."""
     positions = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
     pieces = [data[start:stop] for start, stop in zip([0, *positions], [*positions, len(data)], strict=True)]

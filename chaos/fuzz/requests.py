@@ -26,7 +26,7 @@ from chaos.fuzz.examples import (
     random_request,
     random_xml_request,
 )
-from chaos.fuzz.mutations import mutate_bytes, shorter_variants, split_randomly
+from chaos.fuzz.mutations import mutate_bytes, shorter_variants, split_bytes_randomly
 from chaos.fuzz.run import CASES_PER_CONNECTION, RESPONSE_TIMEOUT_S, BatchOutcome
 from chaos.fuzz.signing import CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED, RequestSigner
 from chaos.harness.http_client import Connection
@@ -187,7 +187,7 @@ class RequestFuzzer:
                 async with stream, trio.open_nursery() as nursery:
                     answered = trio.Event()
                     nursery.start_soon(_receive_responses, stream, received, len(cases), answered)
-                    for piece in split_randomly(random, data):
+                    for piece in split_bytes_randomly(random, data):
                         await stream.send_all(piece)
                     if not may_end:
                         await answered.wait()

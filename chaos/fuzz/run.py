@@ -197,13 +197,13 @@ async def _shrink_failing_cases[C](fuzzer: Fuzzer[C], servers: ServerMonitor, ba
                     if fewer:
                         await reproduces_failure(fewer)
                 for index in range(len(smallest)):
-                    while await _try_simpler_variants(fuzzer, smallest, index, reproduces_failure):
+                    while await _does_simpler_case_still_fail(fuzzer, smallest, index, reproduces_failure):
                         pass
                 break
     return smallest
 
 
-async def _try_simpler_variants[C](
+async def _does_simpler_case_still_fail[C](
     fuzzer: Fuzzer[C], cases: list[C], index: int, reproduces_failure: Callable[[Sequence[C]], Awaitable[bool]]
 ) -> bool:
     """Return whether the failure still occurs when the case at index `index` is replaced by one of its simpler

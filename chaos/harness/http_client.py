@@ -73,7 +73,7 @@ class _ResponseParser:
         self.done = True
 
     @property
-    def body_bytes_left(self) -> int:
+    def remaining_body_bytes(self) -> int:
         """The number of body bytes still to be received. It is 0 until the headers are complete, and without a
         Content-Length."""
         if self.done or self.response.status < 200 or "content-length" not in self.response.headers:
@@ -156,7 +156,7 @@ class Connection:
             if not data:
                 raise ConnectionFailed(_ENDED_EARLY)
             parsed.parser.feed_data(data)
-            if count_only and parsed.body_bytes_left:
+            if count_only and parsed.remaining_body_bytes:
                 await _discard_and_count_body(stream, parsed)
         if parsed.close:
             self.close_nowait()
@@ -171,7 +171,7 @@ class Connection:
 
 async def _discard_and_count_body(stream: trio.SocketStream, parsed: _ResponseParser) -> None:
     """Receive and count the rest of a body, bypassing the parser, which would copy each piece into a new object."""
-    while left := parsed.body_bytes_left:
+    while left := parsed.remaining_body_bytes:
         count = await stream.socket.recv_into(_DISCARD_BUFFER[:left])
         if not count:
             raise ConnectionFailed(_ENDED_EARLY)

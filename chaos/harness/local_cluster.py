@@ -16,13 +16,13 @@ from typing import Any, Self
 
 import trio
 
-from api.client.endpoint import ConnectionSettings, find_access
+from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client, decode
 from chaos.harness.members import RECOVERY_TIMEOUT_S
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.local.api_processes import default_api_count
+from cluster.local.api_processes import default_api_process_count
 from cluster.local.sections import edit_config
 from cluster.process import read_pid
 
@@ -46,7 +46,7 @@ class LocalCluster:
     @classmethod
     def with_default_api_count(cls, folder: Path) -> Self:
         """Return a cluster with as many API processes as `trilith up` starts by default on this machine."""
-        return cls(folder, "--apis", str(default_api_count()))
+        return cls(folder, "--apis", str(default_api_process_count()))
 
     def __enter__(self) -> Self:
         try:
@@ -105,7 +105,7 @@ class LocalCluster:
 
     def access(self, *, operator: bool = False) -> ConnectionSettings:
         """Return the root key and the endpoint of the object port, or of the operator port if `operator` is true."""
-        return find_access(str(self.folder), None, operator=operator)
+        return find_connection_settings(str(self.folder), None, operator=operator)
 
     def status(self) -> dict[str, Any]:
         """Return the response of `/status` on the operator port. Raises Unavailable if the API does not respond."""
@@ -156,7 +156,7 @@ class LocalCluster:
             return False
         return all(node["up"] for kind in ("members", "chunkds") for node in status[kind])
 
-    async def wait_all_up(self) -> None:
+    async def wait_until_all_nodes_up(self) -> None:
         """Wait until all members and chunk daemons are up. Raises trio.TooSlowError on timeout."""
         with trio.fail_after(RECOVERY_TIMEOUT_S):
             while True:

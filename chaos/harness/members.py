@@ -104,7 +104,7 @@ class MemberConnections:
                     return
                 await trio.sleep(0.05)
 
-    async def wait_and_compare_rows(self) -> bool:
+    async def compare_rows_after_catch_up(self) -> bool:
         """Wait until all members have applied the same log index, and return whether their rows are equal.
 
         The load must have stopped. Raises trio.TooSlowError on timeout.
@@ -131,7 +131,7 @@ class MemberConnections:
             case other:
                 raise ValueError(f"{self.names[slot]} returned {other} for a read of {key!r}")
 
-    async def try_commit(self, slot: int, *, timeout_s: float) -> bool:
+    async def try_commit_no_op(self, slot: int, *, timeout_s: float) -> bool:
         """Send a no-op command directly to the member in `slot`, and return whether the member acknowledges it."""
         status = await self.status(slot)
         if status is None:

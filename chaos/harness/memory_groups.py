@@ -29,7 +29,7 @@ def memory_limited_cgroup(name: str, bytes_max: int) -> Iterator[list[str]]:
         group.rmdir()
 
 
-def drop_from_cache(file: Path) -> None:
+def evict_file_from_page_cache(file: Path) -> None:
     """Flush a file and evict it from the page cache.
 
     A cached page would otherwise stay charged to the cgroup that used it first.

@@ -28,7 +28,7 @@ type LinkFault = Callable[[Proxy], None]
 
 def stall_one_direction(link: Proxy) -> None:
     """Stall the data that the connecting node sends on a link, while data in the other direction still passes."""
-    link.forward.hold()
+    link.forward.hold_back_data()
 
 
 def _slow_down_link(delay_s: float, bytes_per_s: float, link: Proxy) -> None:
@@ -36,7 +36,7 @@ def _slow_down_link(delay_s: float, bytes_per_s: float, link: Proxy) -> None:
         flow.delay_s, flow.bytes_per_s = delay_s, bytes_per_s
 
 
-LINK_BREAKS: Mapping[str, LinkFault] = {"held": Proxy.hold, "cut": Proxy.cut}
+LINK_BREAKS: Mapping[str, LinkFault] = {"held": Proxy.hold_back_data, "cut": Proxy.cut}
 
 LINK_SLOWDOWNS: Mapping[str, LinkFault] = {
     "50 ms": partial(_slow_down_link, 0.05, math.inf),
@@ -103,17 +103,17 @@ class ProxiedCluster(ClusterProcesses):
                     self.heal()
             nursery.cancel_scope.cancel()
 
-    def links_between(self, ones: Iterable[str], others: Iterable[str]) -> list[Proxy]:
+    def links_between_groups(self, ones: Iterable[str], others: Iterable[str]) -> list[Proxy]:
         """Return all links between two groups of nodes, in both directions."""
         ones, others = list(ones), list(others)
         pairs = {*itertools.product(ones, others), *itertools.product(others, ones)}
         return [link for pair, link in self.links.items() if pair in pairs]
 
-    def links_of(self, name: str, *, with_apis: bool) -> list[Proxy]:
+    def links_of_node(self, name: str, *, with_apis: bool) -> list[Proxy]:
         """Return the links between a node and all members, and also the API processes if `with_apis` is true."""
-        return self.links_between([name], self.members + self.apis if with_apis else self.members)
+        return self.links_between_groups([name], self.members + self.apis if with_apis else self.members)
 
-    def are_connected(self, one: str, other: str) -> bool:
+    def are_members_connected(self, one: str, other: str) -> bool:
         """Return whether two members can communicate in both directions."""
         return self.links[one, other].is_open and self.links[other, one].is_open
 

@@ -157,7 +157,7 @@ class ClusterProcesses:
                 raise RuntimeError(f"{name} {what}: {self.log_file(name).read_text()[-3000:]}")
             time.sleep(0.02)
 
-    def restart_and_resume_all(self) -> None:
+    def restart_or_resume_processes(self) -> None:
         """Restart the processes that have exited, resume the paused ones, and wait until all nodes are up."""
         dead = [name for name, process in self.processes.items() if process.poll() is not None]
         for name in set(self.processes).difference(dead):

@@ -50,7 +50,7 @@ class LinkDirection:
         """Whether data passes in this direction, however slowly."""
         return self._open.is_set()
 
-    def hold(self) -> None:
+    def hold_back_data(self) -> None:
         """Hold back all data in this direction until `heal` is called."""
         if self._open.is_set():
             self._open = trio.Event()
@@ -66,7 +66,7 @@ class LinkDirection:
         self._damage = InjectedCorruption(kind)
         return self._damage
 
-    async def forward_piece(self, data: bytes, due: float) -> tuple[bytes, InjectedCorruption | None]:
+    async def apply_faults_to_data(self, data: bytes, due: float) -> tuple[bytes, InjectedCorruption | None]:
         """Wait until a piece of data may pass, and return the bytes to send.
 
         If `corrupt_next_piece` was called, the bytes are corrupted, and the object that tracks the corruption is
@@ -113,10 +113,10 @@ class Proxy:
         """Whether data passes in both directions."""
         return not self._is_cut and self.forward.is_open and self.back.is_open
 
-    def hold(self) -> None:
+    def hold_back_data(self) -> None:
         """Hold back all data in both directions until `heal` is called."""
-        self.forward.hold()
-        self.back.hold()
+        self.forward.hold_back_data()
+        self.back.hold_back_data()
 
     def cut(self) -> None:
         """Reset all connections and refuse new ones."""
@@ -173,10 +173,10 @@ async def _forward_one_direction(
     """
     into, out_of = trio.open_memory_channel[tuple[float, bytes]](_PIECES_WAITING)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_receive_into_queue, source, flow, into)
+        nursery.start_soon(_receive_data_into_queue, source, flow, into)
         with suppress(trio.BrokenResourceError):
             async for due, piece in out_of:
-                data, damage = await flow.forward_piece(piece, due)
+                data, damage = await flow.apply_faults_to_data(piece, due)
                 if damage is not None:
                     damaged.append(damage)
                 if data:
@@ -184,7 +184,7 @@ async def _forward_one_direction(
         scope.cancel()
 
 
-async def _receive_into_queue(
+async def _receive_data_into_queue(
     source: trio.SocketStream, flow: LinkDirection, into: trio.MemorySendChannel[tuple[float, bytes]]
 ) -> None:
     async with into:

@@ -25,8 +25,8 @@ from chaos.load.recovery_time import WriteTimeline
 from chaos.load.serializability import (
     INITIAL_VALUE,
     Transaction,
-    effective_transactions,
     find_serializability_violation,
+    transactions_that_took_effect,
 )
 
 BUCKET = "bank"
@@ -115,7 +115,7 @@ class BankWorkload:
         """After the faults, read the bucket and all its snapshots once more, check the history, and return all
         violations."""
         began = trio.current_time()
-        if (values := await self._list_and_verify(BUCKET)) is not None:
+        if (values := await self._list_and_verify_accounts(BUCKET)) is not None:
             self.history.append(Transaction("last listing", began, trio.current_time(), values))
             if found := find_serializability_violation(self.history):
                 self._violations.append(f"the history of transactions is not strictly serializable: {found}")
@@ -123,7 +123,7 @@ class BankWorkload:
             await self._verify_snapshot(snapshot)
         self.counts["unknown outcomes"] = sum(one.end is None for one in self.history)
         self.counts["unknown outcomes that took effect"] = sum(
-            one.end is None for one in effective_transactions(self.history)
+            one.end is None for one in transactions_that_took_effect(self.history)
         )
         return self._violations
 
@@ -142,23 +142,23 @@ class BankWorkload:
                 await sleep_until_next_tick(interval_s)
                 match self._random.choices(list(_MIX), list(_MIX.values()))[0]:
                     case "transfer":
-                        await self._transfer(rest)
+                        await self._transfer_money(rest)
                     case "list":
-                        await self._list(self._random.choice(rest))
+                        await self._list_accounts(self._random.choice(rest))
                     case _:
-                        await self._rename_coin(self._random.choice(s3))
+                        await self._rename_coin_object(self._random.choice(s3))
         finally:
             for connection in rest + s3:
                 connection.close_nowait()
 
-    async def _transfer(self, connections: Sequence[Connection]) -> None:
+    async def _transfer_money(self, connections: Sequence[Connection]) -> None:
         """Move money between two random accounts in a transaction.
 
         Some transfers also require a third account to be unchanged, or rename the coin (the object that tests renames).
         """
         random, number = self._random, next(self._numbers)
         keys = random.sample(ACCOUNTS, random.randint(2, 3))
-        read = [await self._get(random.choice(connections), key) for key in keys]
+        read = [await self._read_account(random.choice(connections), key) for key in keys]
         if len(found := [one for one in read if one is not None]) < len(read):
             return
         transfer, amount = Transaction("transfer", trio.current_time()), random.randint(1, 100)
@@ -183,7 +183,7 @@ class BankWorkload:
                 while transfer.end is None:
                     self._record_write_outcome(transfer, await self._send(random.choice(connections), *request))
 
-    async def _rename_coin(self, connection: Connection) -> None:
+    async def _rename_coin_object(self, connection: Connection) -> None:
         """Rename the coin (the object that is only ever renamed) with S3's RenameObject."""
         old, new = self._coin, next(self._numbers)
         rename = Transaction("rename", trio.current_time(), None, {COIN: old}, {COIN: new})
@@ -223,7 +223,7 @@ class BankWorkload:
             self._violations.append(f"{write}: {response.status} {response.body[:300]!r}")
         write.reads, write.writes = {}, {}
 
-    async def _get(self, connection: Connection, key: str) -> _AccountContent | None:
+    async def _read_account(self, connection: Connection, key: str) -> _AccountContent | None:
         began = trio.current_time()
         response = await self._send(connection, "GET", _object_path(BUCKET, key, INITIAL_VALUE))
         content = None if response.status == 503 else self._find_sent_content(f"GET {key}", key, _etag(response.body))
@@ -231,7 +231,7 @@ class BankWorkload:
             self.history.append(Transaction("get", began, trio.current_time(), {key: content.value}))
         return content
 
-    async def _list(self, connection: Connection) -> None:
+    async def _list_accounts(self, connection: Connection) -> None:
         began = trio.current_time()
         response = await self._send(connection, "GET", f"{bucket_path(BUCKET)}/objects")
         if response.status != 503 and (values := self._verify_listing(BUCKET, response)) is not None:
@@ -254,7 +254,7 @@ class BankWorkload:
             if not (taken := _decode_json_body(response)):
                 listed = _decode_json_body(await self._send_with_retries("GET", snapshots)).get("snapshots", ())
                 taken = next((one for one in listed if one["label"] == label), {})
-            if (values := await self._list_and_verify(taken.get("alias", label))) is None:
+            if (values := await self._list_and_verify_accounts(taken.get("alias", label))) is None:
                 return
             self.history.append(Transaction("snapshot", began, ended, values))
             self.counts["snapshots"] += 1
@@ -268,7 +268,7 @@ class BankWorkload:
     async def _verify_snapshot(self, snapshot: _Snapshot) -> None:
         """Check that a snapshot's listing is unchanged, and that its objects match the listing."""
         alias, limiter = snapshot.alias, trio.CapacityLimiter(_READS_MAX)
-        if (values := await self._list_and_verify(alias)) not in (None, snapshot.values):
+        if (values := await self._list_and_verify_accounts(alias)) not in (None, snapshot.values):
             self._violations.append(
                 f"the content of the snapshot {alias} has changed from {snapshot.values} to {values}"
             )
@@ -287,7 +287,7 @@ class BankWorkload:
                 nursery.start_soon(read, key, value)
         self.counts["snapshots read again"] += 1
 
-    async def _list_and_verify(self, bucket: str) -> dict[str, int] | None:
+    async def _list_and_verify_accounts(self, bucket: str) -> dict[str, int] | None:
         return self._verify_listing(bucket, await self._send_with_retries("GET", f"{bucket_path(bucket)}/objects"))
 
     # ---- checking responses and sending requests

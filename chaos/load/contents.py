@@ -69,9 +69,9 @@ class ContentRegistry:
         """Register that `body` may be written to `key`, and return the number that identifies this content in the key's
         history."""
         self._bodies[etag] = body
-        return self.add_copy(key, etag)
+        return self.register_copied_body(key, etag)
 
-    def add_copy(self, key: str, etag: str) -> int:
+    def register_copied_body(self, key: str, etag: str) -> int:
         """Register that an already registered body may be copied to `key`, and return the number that identifies this
         content in the key's history."""
         values = self._values.setdefault(key, {})
@@ -86,7 +86,7 @@ class ContentRegistry:
         """Return the size of the registered body with this ETag."""
         return self._bodies[etag].size
 
-    def describe_mismatch(self, etag: str, data: bytes, first: int = 0, last: int | None = None) -> str | None:
+    def describe_content_mismatch(self, etag: str, data: bytes, first: int = 0, last: int | None = None) -> str | None:
         """Compare `data` with the bytes `first` to `last` (inclusive) of a registered body.
 
         Returns a description of the difference, or None if they are equal.

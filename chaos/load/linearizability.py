@@ -30,7 +30,7 @@ _BLIND = -1  # placeholder value for unacknowledged puts whose value nobody obse
 
 def check_key_history(operations: Sequence[Operation], *, states_max: int = STATES_MAX) -> Verdict:
     """Check whether the operations on one key are linearizable. The key is assumed to have no object at the start."""
-    ordered = sorted(_relevant_operations(operations), key=lambda operation: operation.begin)
+    ordered = sorted(_drop_irrelevant_puts(operations), key=lambda operation: operation.begin)
     ends = [math.inf if operation.end is None else operation.end for operation in ordered]
     must = sum(1 << index for index, operation in enumerate(ordered) if operation.end is not None)
     seen: set[tuple[int, int]] = set()
@@ -44,11 +44,11 @@ def check_key_history(operations: Sequence[Operation], *, states_max: int = STAT
         seen.add((done, value))
         if len(seen) > states_max:
             return "undecided"
-        stack += _next_states(ordered, ends, done, value)
+        stack += _next_search_states(ordered, ends, done, value)
     return "violated"
 
 
-def _relevant_operations(operations: Sequence[Operation]) -> list[Operation]:
+def _drop_irrelevant_puts(operations: Sequence[Operation]) -> list[Operation]:
     """Return the operations without the unacknowledged puts that cannot affect the result.
 
     The remaining blind puts (see the module's docstring) get the value `_BLIND`.
@@ -66,7 +66,9 @@ def _relevant_operations(operations: Sequence[Operation]) -> list[Operation]:
     return relevant
 
 
-def _next_states(ordered: Sequence[Operation], ends: Sequence[float], done: int, value: int) -> list[tuple[int, int]]:
+def _next_search_states(
+    ordered: Sequence[Operation], ends: Sequence[float], done: int, value: int
+) -> list[tuple[int, int]]:
     """Return the search states that result from placing each operation that may come next.
 
     A state is a bit set of the placed operations (`done`) and the register's value.

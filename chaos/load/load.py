@@ -186,7 +186,7 @@ class ClientLoad:
         if source == key or source not in self._last_seen:
             return
         etag, expected = self._last_seen[source]
-        value = self._contents.add_copy(key, etag)
+        value = self._contents.register_copied_body(key, etag)
         now = trio.current_time()
         read = self.history.begin_operation("get", source, expected, now, client)
         write = self.history.begin_operation("put", key, value, now, client)
@@ -305,7 +305,7 @@ class ClientLoad:
             etag = response.headers.get("etag", "").strip('"')
             if self._record_read_result(operation, what, etag):
                 self._last_seen[key] = (etag, operation.value)
-                if invalid := self._contents.describe_mismatch(etag, response.body, *(span or ())):
+                if invalid := self._contents.describe_content_mismatch(etag, response.body, *(span or ())):
                     self.history.violations.append(f"{what} {key}: {invalid}")
         else:
             self.history.discard_operation(operation)

@@ -25,7 +25,7 @@ class WriteTimeline:
         self._changed = trio.Event()
 
     @property
-    def acknowledged_count(self) -> int:
+    def acknowledged_write_count(self) -> int:
         """The number of acknowledged writes so far."""
         return len(self._ends)
 
@@ -42,13 +42,13 @@ class WriteTimeline:
         while self._newest <= moment:
             await self._changed.wait()
 
-    def longest_gap_s(self, start: float, stop: float) -> float:
+    def longest_gap_between_writes_s(self, start: float, stop: float) -> float:
         """Return the longest time without an acknowledged write between the times `start` and `stop`."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]
         edges = [start, *inside, stop]
         return max(later - earlier for earlier, later in pairwise(edges))
 
-    def available_share(self, start: float, stop: float, interval_s: float = 0.25) -> float:
+    def share_of_time_with_writes(self, start: float, stop: float, interval_s: float = 0.25) -> float:
         """Divide the time from `start` to `stop` into intervals of `interval_s`, and return the share of intervals with
         an acknowledged write."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]

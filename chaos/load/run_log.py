@@ -145,10 +145,10 @@ def summarize_runs(runs: Iterable[RunResult]) -> list[RunSummary]:
     groups = defaultdict[tuple[str, str], list[RunResult]](list)
     for run in runs:
         groups[run.command, run.target].append(run)
-    return [_summarize_group(group) for group in groups.values()]
+    return [_summarize_run_group(group) for group in groups.values()]
 
 
-def _summarize_group(runs: Sequence[RunResult]) -> RunSummary:
+def _summarize_run_group(runs: Sequence[RunResult]) -> RunSummary:
     counts = Counter[str]()
     samples = defaultdict[str, list[float]](list)
     for run in runs:

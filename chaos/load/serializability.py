@@ -51,7 +51,7 @@ def find_serializability_violation(history: Sequence[Transaction]) -> str | None
     writers = {value: one for one in history for value in one.writes.items()}
     order: TopologicalSorter[Transaction | float] = TopologicalSorter()
     try:
-        done = effective_transactions(history)
+        done = transactions_that_took_effect(history)
         for earlier, later in (*_data_dependencies(done, writers), *_real_time_dependencies(done)):
             order.add(later, earlier)
         order.prepare()
@@ -66,7 +66,7 @@ def find_serializability_violation(history: Sequence[Transaction]) -> str | None
     return None
 
 
-def effective_transactions(history: Sequence[Transaction]) -> list[Transaction]:
+def transactions_that_took_effect(history: Sequence[Transaction]) -> list[Transaction]:
     """Return the transactions that got a response, and the unanswered transactions whose writes were observed."""
     unknown = {value: one for one in history if one.end is None for value in one.writes.items()}
     found = [one for one in history if one.end is not None]

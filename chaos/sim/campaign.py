@@ -83,7 +83,7 @@ def failure_report(outcome: Outcome, transcript: Transcript) -> str:
     return "\n".join([*lines, f"seed {outcome.seed} violated {outcome.broken}"])
 
 
-def run_in_parallel(
+def run_seeds_in_parallel(
     first: int, last: int, jobs: int, options: list[str], echo: Callable[[str], None], simulator: str = "sim"
 ) -> SeedBatchResults:
     """Run the seeds from `first` to `last` in several processes, and return the combined results.

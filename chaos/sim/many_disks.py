@@ -58,15 +58,17 @@ class Cost(msgspec.Struct, kw_only=True):
     metadata_bytes: float
 
 
-class _CountingClient(SimulatedClient):
-    async def _deliver[T](self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0) -> T:
+class _CallCountingClient(SimulatedClient):
+    async def _deliver_message[T](
+        self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0
+    ) -> T:
         self._world.counts["calls"] += 1
-        return await super()._deliver(message, deadline, duplicate_probability)
+        return await super()._deliver_message(message, deadline, duplicate_probability)
 
 
-class _CountingState(SimulatedMetadata):
-    def answer(self, query: AnyQuery) -> QueryResult:
-        found = super().answer(query)
+class _ByteCountingMetadata(SimulatedMetadata):
+    def answer_query(self, query: AnyQuery) -> QueryResult:
+        found = super().answer_query(query)
         self._world.counts["metadata bytes"] += len(msgspec.msgpack.encode(found))
         return found
 
@@ -76,7 +78,7 @@ class ManyDisksCluster:
 
     def __init__(self, world: World, disks: int) -> None:
         self.world = world
-        self.state = _CountingState(world, lambda _keys, _command: None)
+        self.state = _ByteCountingMetadata(world, lambda _keys, _command: None)
         self.daemons: dict[str, Daemon] = {}
         for number in range(disks):
             disk = Disk(world.random.randbytes(16))
@@ -91,11 +93,11 @@ class ManyDisksCluster:
         polled all daemons."""
         process, config = Process(self.world, name), self.world.config
         meta = MetadataClient(self.world, process, self.state)
-        nodes = _CountingClient.connect_to_all(self.world, process, self.daemons, meta)
+        nodes = _CallCountingClient.connect_to_all_daemons(self.world, process, self.daemons, meta)
         nodes.polls.allows_skipping = True
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
-            await nodes.wait_registered()
+            await nodes.wait_until_disks_registered()
             await trio.sleep(3 * config.timings.reconnect_s)
             yield meta, nodes, nursery
             nursery.cancel_scope.cancel()
@@ -113,11 +115,11 @@ def measure_costs(disks: int, objects: int) -> list[Cost]:
     Raises RuntimeError if a background task of the steward leaves work undone.
     """
     costs: list[Cost] = []
-    run_on_simulated_cluster(disks, lambda site: _Measurement(site, objects, costs).run())
+    run_on_simulated_cluster(disks, lambda site: _CostMeasurement(site, objects, costs).run())
     return costs
 
 
-class _Measurement:
+class _CostMeasurement:
     def __init__(self, site: ManyDisksCluster, objects: int, costs: list[Cost]) -> None:
         self._site = site
         self._keys = [f"{number:08}" for number in range(objects)]
@@ -151,11 +153,13 @@ class _Measurement:
         async def get(key: str) -> None:
             found = await meta.read(GetObject("b", key), deadline=trio.current_time() + 30)
             for chunk_id, holders in found.holders.items():
-                await nodes.read_candidates(holders)[0].has_chunks([chunk_id], deadline=trio.current_time() + 30)
+                await nodes.candidate_daemons_for_read(holders)[0].has_chunks(
+                    [chunk_id], deadline=trio.current_time() + 30
+                )
 
         for work, request in (("PUT", put), ("GET", get)):
             with self._measure(work, "request", len(self._keys)):
-                await self._for_all_keys(request)
+                await self._send_request_for_each_key(request)
         await trio.sleep(1)  # waits for the chunk daemons' acknowledgements that arrive after a write has returned
 
     async def _measure_steward_tasks(self, meta: MetadataClient, nodes: Nodes) -> None:
@@ -165,13 +169,13 @@ class _Measurement:
         with self._measure("check of all replicas", "chunk", chunks):
             found = await reconciler.scan_replicas(epoch)
         _require(
-            found.chunks == chunks and not found.remaining_work,
+            found.chunks == chunks and not found.remaining_repair_work,
             f"the replica scan returned an unexpected result: {found}",
         )
         with self._measure("search for orphans", "chunk", chunks):
             for node in nodes.up():
-                await OrphanSweep(meta, nodes, timings).sweep(node)
-        await self._for_all_keys(lambda key: _commit(meta, DeleteObject("b", key)))
+                await OrphanSweep(meta, nodes, timings).delete_orphans_on_disk(node)
+        await self._send_request_for_each_key(lambda key: _commit(meta, DeleteObject("b", key)))
         horizon, tally = Horizon(0), GarbageRoundCounts()
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measure("garbage collection", "chunk", chunks):
@@ -179,11 +183,11 @@ class _Measurement:
             for name in ("first", "second"):
                 # Creates a later revision, so that the garbage collection horizon can advance past the deletions.
                 await _commit(meta, CreateBucket(name, "owner", SCHEME))
-                horizon.add_sample(meta.state_time_ms, self._site.state.revision())
+                horizon.add_revision_sample(meta.state_time_ms, self._site.state.revision())
                 await collector.run_round(epoch, tally)
         _require(tally.deleted == SCHEME.n * chunks, f"garbage collection did not delete all replicas: {tally}")
 
-    async def _for_all_keys(self, request: Callable[[str], Awaitable[object]], clients: int = 64) -> None:
+    async def _send_request_for_each_key(self, request: Callable[[str], Awaitable[object]], clients: int = 64) -> None:
         keys = iter(self._keys)
 
         async def client() -> None:

@@ -113,19 +113,19 @@ class _DiskLossRun:
         await operator.commit(RemoveDisk(lost.disk.disk_id))
         site.sizes |= fill_cluster(site.rows, self._group_by_host(self._daemons), self._mix, self._files, world.random)
         self._lacking.update(lost.disk.replicas)
-        await self._measure(load)
+        await self._measure_repair(load)
 
-    async def _measure(self, load: Load) -> None:
+    async def _measure_repair(self, load: Load) -> None:
         """Measure the repair, and store the measurements in `result`.
 
         The rate is computed from the commit of the first copy to the commit of the last, so it includes the slow end of
         the repair.
         """
-        lost_at, before = trio.current_time(), load.take_p99_ms()
+        lost_at, before = trio.current_time(), load.read_and_reset_p99_ms()
         if not await self._wait_for_copies(1):
             return
-        load.take_p99_ms()
-        first_at, busy_s = self._added_at[0], self._busy_s()
+        load.read_and_reset_p99_ms()
+        first_at, busy_s = self._added_at[0], self._hardware_busy_times_s()
         if not await self._wait_for_copies(files := len(self._added_at) + len(self._lacking)):
             return
         # The first replica copies started `COMMIT_INTERVAL_S` before they were committed to the metadata, so that
@@ -140,8 +140,8 @@ class _DiskLossRun:
             files_per_s=files / took_s,
             hours=(self._world.config.timings.absent_after_s + took_s * DISK_FILES / files) / 3600,
             p99_before_ms=before,
-            p99_during_ms=load.take_p99_ms(),
-            busy={kind: (seconds - busy_s[kind]) / took_s for kind, seconds in self._busy_s().items()},
+            p99_during_ms=load.read_and_reset_p99_ms(),
+            busy={kind: (seconds - busy_s[kind]) / took_s for kind, seconds in self._hardware_busy_times_s().items()},
             link_wait_ms_max=1000 * max(link.wait_s_max for link in links),
         )
 
@@ -158,7 +158,7 @@ class _DiskLossRun:
             self._lacking.remove(chunk_id)
             self._added_at.append(trio.current_time())
 
-    def _busy_s(self) -> dict[str, float]:
+    def _hardware_busy_times_s(self) -> dict[str, float]:
         kinds: dict[str, list[Device]] = {
             "disks": [drive.disk for drive in self._site.drives.values()][1:],
             "links": [host.inbound for host in self._hosts],

@@ -52,15 +52,15 @@ def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] =
 
     def run() -> None:
         world.run(WARM_UP_S)
-        faults.start_injecting()
+        faults.start_injecting_faults()
         world.run(seconds)
-        faults.stop_injecting()
-        cluster.heal_and_check()
+        faults.stop_injecting_faults()
+        cluster.heal_faults_and_check_recovery()
 
-    return run_to_outcome(cluster, run)
+    return run_and_capture_outcome(cluster, run)
 
 
-def run_to_outcome(cluster: Cluster, run: Callable[[], None]) -> Outcome:
+def run_and_capture_outcome(cluster: Cluster, run: Callable[[], None]) -> Outcome:
     """Call `run`, which drives the cluster, and return the outcome. A Violation from `run` becomes part of the
     outcome."""
     world, broken = cluster.world, ""

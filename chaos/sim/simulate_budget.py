@@ -19,7 +19,7 @@ from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import build_outcome, run_seed
-from chaos.sim.speeds.hardware import LINK_BYTES_PER_S, SEEK_S, Drive, Host, read_s
+from chaos.sim.speeds.hardware import LINK_BYTES_PER_S, SEEK_S, Drive, Host, chunk_read_time_s
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Timings
 
@@ -80,7 +80,7 @@ async def _read_forever(world: World, drive: Drive, pause_s: float) -> None:
     while True:
         began = trio.current_time()
         await drive.serve_client(SEEK_S)
-        if (took_s := trio.current_time() - began) > read_s(CHUNK_BYTES) + 3 * SEEK_S:
+        if (took_s := trio.current_time() - began) > chunk_read_time_s(CHUNK_BYTES) + 3 * SEEK_S:
             world.fail(
                 "latency", f"a client read took {took_s:.3f} s, so it waited for more than one background transfer"
             )

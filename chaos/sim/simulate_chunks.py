@@ -73,10 +73,10 @@ async def _run_scenario(cluster: Cluster, operations: int, nursery: trio.Nursery
         world.fail("convergence", "the operator's last command still fails long after the faults have stopped")
     while world.late_messages:  # noqa: ASYNC110 - polls in virtual time
         await trio.sleep(CHECK_S)
-    cluster.checker.check_all()
+    cluster.checker.check_all_chunks()
     cluster.checker.check_reference_counts(cluster.state.rows)
     until = trio.current_time() + SETTLE_S
-    while (reason := cluster.checker.unsettled_reason(cluster.state.rows)) is not None:
+    while (reason := cluster.checker.why_not_in_final_state(cluster.state.rows)) is not None:
         if trio.current_time() >= until:
             world.fail("convergence", reason)
         await trio.sleep(CHECK_S)

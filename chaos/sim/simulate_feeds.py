@@ -18,12 +18,12 @@ from api.steward.subscriptions import Subscriptions
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript
-from chaos.sim.lifecycle.feeds import FeedChecker, SimulatedFeedTarget, open_delivery
+from chaos.sim.lifecycle.feeds import FeedChecker, SimulatedFeedTarget, open_feed_delivery_handler
 from chaos.sim.lifecycle.invariants import DAY_MS
 from chaos.sim.lifecycle.metadata import SkewedClockMetadata, SkewedClockWorld
 from chaos.sim.lifecycle.workload import BUCKETS, KEYS, Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with_clocks
+from chaos.sim.simulate_lifecycle import begin_fault, run_clients, simulate_with_skewed_clock
 from cluster.errors import TrilithError
 from cluster.limits import GIB, KIB, Limits
 from metaraft.check.feeds import find_feed_errors
@@ -50,7 +50,7 @@ type _Targets = dict[tuple[str, str], SimulatedFeedTarget]
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the change feed simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with_clocks(
+    return simulate_with_skewed_clock(
         partial(_run_scenario, Limits(feed_bytes_max=(4 * KIB, GIB)[seed % 2])), seed, operations, transcript
     )
 
@@ -58,11 +58,11 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
 async def _run_scenario(limits: Limits, world: SkewedClockWorld, nursery: trio.Nursery) -> None:
     state = SkewedClockMetadata(world)
     checker = FeedChecker(world, state.rows)
-    state.watchers.append(checker.checking_command)
+    state.watchers.append(checker.checking_command_effects)
     meta = MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS)
     workload = Workload(world, meta)
     await workload.create_buckets()
-    targets = await _subscribe(world, meta, checker)
+    targets = await _subscribe_feed_targets(world, meta, checker)
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
     for steward in stewards:
         nursery.start_soon(steward.run, partial(_run_steward, world, state, limits, targets))
@@ -78,7 +78,7 @@ async def _run_scenario(limits: Limits, world: SkewedClockWorld, nursery: trio.N
         world.fail("feed", fault)
 
 
-async def _subscribe(world: SkewedClockWorld, meta: MetaCalls, checker: FeedChecker) -> _Targets:
+async def _subscribe_feed_targets(world: SkewedClockWorld, meta: MetaCalls, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
         await meta.commit(SetTarget(stored.Target(name, "webhook", "http://target")))
     targets: _Targets = {}
@@ -94,7 +94,7 @@ async def _run_steward(
     world: SkewedClockWorld, state: SkewedClockMetadata, limits: Limits, targets: _Targets, process: Process
 ) -> None:
     meta = MetadataClient(world, process, state)
-    subscriptions = Subscriptions(meta, _TIMINGS, partial(open_delivery, targets, process))
+    subscriptions = Subscriptions(meta, _TIMINGS, partial(open_feed_delivery_handler, targets, process))
     parts = (Expiration(meta, _TIMINGS), subscriptions, FeedTrimming(meta, limits, _TIMINGS))
     lease = StewardLease(process.name, meta, _TIMINGS)
     await lease.hold(lambda epoch: run_workers([part.worker(epoch) for part in parts], _TIMINGS))

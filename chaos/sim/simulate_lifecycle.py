@@ -47,10 +47,10 @@ type Play = Callable[[SkewedClockWorld, trio.Nursery], Awaitable[None]]
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the lifecycle simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with_clocks(_run_scenario, seed, operations, transcript)
+    return simulate_with_skewed_clock(_run_scenario, seed, operations, transcript)
 
 
-def simulate_with_clocks(
+def simulate_with_skewed_clock(
     play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2
 ) -> Outcome:
     """Run `play` for one seed in a `SkewedClockWorld`, whose leader can have a wrong clock, and return the outcome."""
@@ -89,7 +89,7 @@ def begin_fault(world: World, kind: str, stewards: list[Process]) -> None:
 async def _run_scenario(world: SkewedClockWorld, nursery: trio.Nursery) -> None:
     state = SkewedClockMetadata(world)
     checker = LifecycleChecker(world, state.rows, state.revision)
-    state.watchers += [checker.checking_command, LockChecker(world, state.rows).checking_command]
+    state.watchers += [checker.checking_command_effects, LockChecker(world, state.rows).checking_command_effects]
     workload = Workload(world, MetaCalls(MetadataClient(world, Process(world, "api"), state), TIMINGS))
     await workload.create_buckets()
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]
@@ -99,7 +99,7 @@ async def _run_scenario(world: SkewedClockWorld, nursery: trio.Nursery) -> None:
     world.ahead_ms = 0
     for days_left in reversed(range(SETTLE_DAYS)):
         await trio.sleep(_DAY_S)
-        overdue = next(filter(None, map(checker.find_overdue, BUCKETS)), None)
+        overdue = next(filter(None, map(checker.find_overdue_expiration, BUCKETS)), None)
         if overdue is None:
             return
         if not days_left:
@@ -121,9 +121,9 @@ class _StewardClient(MetadataClient):
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
         """Run a query. While faults are injected, sometimes return the result late or with a wrong time."""
         found: Any = await super().read(query, deadline=deadline, trace_id=trace_id)
-        if isinstance(found, VersionsFound) and self._world.fault_chance(0.2):
+        if isinstance(found, VersionsFound) and self._world.should_inject_fault(0.2):
             await trio.sleep(_DAY_S * self._world.random.random())
-        if isinstance(found, LifecycleScansFound) and self._world.fault_chance(0.05):
+        if isinstance(found, LifecycleScansFound) and self._world.should_inject_fault(0.05):
             found = replace(found, passed_ms=found.passed_ms + self._world.random.choice((DAY_MS, TEN_YEARS_MS)))
         return cast(A, found)
 

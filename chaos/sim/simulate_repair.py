@@ -205,11 +205,11 @@ class _RepairScenario:
                 self._repaired_by_steward[steward] += sum(len(one.acks) for one in chunks)
                 self._missing_files.difference_update(one.chunk_id for one in chunks)
                 if self._urgent:
-                    self._check_order(steward, {one.chunk_id for one in chunks})
+                    self._check_repair_order(steward, {one.chunk_id for one in chunks})
             case ReportSlices(slices=slices):
                 scan = self._progress.scan
                 for part in slices if scan is not None and scan.chunks == "short" else ():
-                    self._check_cursor(part.scan, part.number, has_ended=part.cursor is None)
+                    self._check_scan_cursor(part.scan, part.number, has_ended=part.cursor is None)
             case ReportRepair(progress=progress):
                 self._progress = progress
                 if progress.step == "done":
@@ -219,7 +219,7 @@ class _RepairScenario:
                         holds=not self._missing_file_ids(1),
                     )
 
-    def _check_order(self, steward: str, made: set[bytes]) -> None:
+    def _check_repair_order(self, steward: str, made: set[bytes]) -> None:
         is_in_order = made.isdisjoint(self._urgent) or self._ahead[steward] <= OUT_OF_ORDER_MAX
         self._require(
             "order", "less urgent chunks were repaired before the chunks that lack two files", holds=is_in_order
@@ -227,7 +227,7 @@ class _RepairScenario:
         self._ahead[steward] += len(made - self._first_urgent)
         self._urgent = self._missing_file_ids(2)
 
-    def _check_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
+    def _check_scan_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
         if not has_ended:
             self._require(
                 "progress",
@@ -256,13 +256,13 @@ class _RepairScenario:
     def _all_chunks(self) -> Iterator[ListedChunk]:
         cursor: bytes | None = b""
         while cursor is not None:
-            page = self._site.state.answer(ListChunks(cursor))
+            page = self._site.state.answer_query(ListChunks(cursor))
             assert isinstance(page, ChunksFound)
             yield from page.chunks
             cursor = page.cursor
 
     def _space(self) -> SpaceInfo:
-        found = self._site.state.answer(GetSpace())
+        found = self._site.state.answer_query(GetSpace())
         assert isinstance(found, SpaceFound)
         return found.space
 
@@ -286,7 +286,7 @@ class _RepairScenario:
         meta = _CommitObservingClient(
             self._world, process, self._site.state, partial(self._check_command, process.name)
         )
-        nodes = SimulatedClient.connect_to_all(self._world, process, self._site.daemons, meta)
+        nodes = SimulatedClient.connect_to_all_daemons(self._world, process, self._site.daemons, meta)
         async with trio.open_nursery() as nursery:
             await nursery.start(nodes.run)
             await run_maintenance_workers(self._world.config, process.name, meta, nodes)

@@ -39,7 +39,7 @@ from chaos.sim.rewrites.invariants import RewriteCheckingMetadata
 from chaos.sim.rewrites.replays import ReplayingClient
 from chaos.sim.rewrites.workload import Workload
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with_clocks
+from chaos.sim.simulate_lifecycle import Play, begin_fault, run_clients, simulate_with_skewed_clock
 from cluster.limits import MIB
 from cluster.memory import memory_budget
 from metaraft.protocol.calls import MetaCalls
@@ -73,7 +73,7 @@ def simulate_bucket_snapshots(
 def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
     # Allows one chunk per command, so that rewriting a part takes several commands.
     with patch.object(version, "staged_references_max", lambda _scheme: 1):
-        return simulate_with_clocks(play, seed, operations, transcript)
+        return simulate_with_skewed_clock(play, seed, operations, transcript)
 
 
 async def _run_scenario(
@@ -82,7 +82,7 @@ async def _run_scenario(
     cluster = _Cluster(world, state)
     async with cluster.connect(Process(world, "api")) as (meta, nodes, content):
         workload = workload_class(world, MetaCalls(meta, TIMINGS), content)
-        await nodes.wait_registered()
+        await nodes.wait_until_disks_registered()
         await workload.create_buckets()
         for steward in cluster.stewards:
             nursery.start_soon(steward.run, cluster.run_steward)
@@ -91,7 +91,7 @@ async def _run_scenario(
         await workload.finish()
     cluster.state.check_reference_counts()
     until = trio.current_time() + SETTLE_S
-    while reason := cluster.state.unsettled_reason():
+    while reason := cluster.state.why_not_in_final_state():
         if trio.current_time() > until:
             world.fail("convergence", reason)
         await trio.sleep(10)
@@ -110,7 +110,7 @@ class _Cluster:
         self.state = state(world, self._ciphertexts, disks)
         nodes = [node_config(number, disk.disk_id, f"zone{number % 3}") for number, disk in enumerate(disks)]
         pairs = zip(nodes, disks, strict=True)
-        self.daemons = {node.name: Daemon(node, disk, self.state.on_deleted) for node, disk in pairs}
+        self.daemons = {node.name: Daemon(node, disk, self.state.on_file_deleted) for node, disk in pairs}
         world.config = replace(world.config, chunkd=tuple(nodes), limits=replace(LIMITS, repair_bytes_per_s=20 * MIB))
 
     @asynccontextmanager
@@ -118,7 +118,7 @@ class _Cluster:
         """Connect a process to the cluster, and yield its metadata client, daemon clients and content writer."""
         world, config = self._world, self._world.config
         meta = ReplayingClient(world, process, self.state)
-        nodes = SimulatedClient.connect_to_all(world, process, self.daemons, meta)
+        nodes = SimulatedClient.connect_to_all_daemons(world, process, self.daemons, meta)
         buffers = BufferPool(config.limits, wait_s=memory_budget.memory_wait_s(TIMINGS))
         writer = Writer(nodes, meta, buffers, config)
         async with trio.open_nursery() as nursery:
@@ -133,22 +133,24 @@ class _Cluster:
             horizon = Horizon(int(1000 * TIMINGS.horizon_s))
 
             async def sample() -> float:
-                horizon.add_sample(meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision)
+                horizon.add_revision_sample(
+                    meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision
+                )
                 return 1.0
 
             orphans = OrphanSweep(meta, nodes, TIMINGS)
             repair = Reconciler(
-                meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.schedule_deletion
+                meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.schedule_replica_deletion
             )
 
             def workers(epoch: int) -> list[Worker]:
                 return [
                     Worker("horizon", sample, 1.0),
-                    BucketConversion(meta, nodes, TIMINGS, repair.check_soon).worker(epoch),
+                    BucketConversion(meta, nodes, TIMINGS, repair.schedule_check_of_all_chunks).worker(epoch),
                     GarbageCollector(meta, nodes, horizon, TIMINGS).worker(epoch),
                     SnapshotMaintenance(meta, TIMINGS).worker(epoch),
                     orphans.worker(),
-                    orphans.surplus_worker(),
+                    orphans.surplus_deletion_worker(),
                     *repair.workers(epoch),
                 ]
 

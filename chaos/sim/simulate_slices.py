@@ -12,7 +12,7 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process, World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
-from chaos.sim.simulate_lifecycle import begin_fault, simulate_with_clocks
+from chaos.sim.simulate_lifecycle import begin_fault, simulate_with_skewed_clock
 from chaos.sim.slices.invariants import SliceCheckingMetadata
 from chaos.sim.slices.steward import FAILING_STEWARD, KEYS_PER_S, OLD_RELEASE_STEWARD, run_steward
 from metaraft.protocol.calls import MetaCalls
@@ -42,7 +42,7 @@ _STEWARDS = (OLD_RELEASE_STEWARD, FAILING_STEWARD, "steward1", "steward2")
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed of the slice simulator. A violation is returned in the outcome, not raised."""
-    return simulate_with_clocks(_run_scenario, seed, operations, transcript, len(_STEWARDS))
+    return simulate_with_skewed_clock(_run_scenario, seed, operations, transcript, len(_STEWARDS))
 
 
 async def _run_scenario(world: World, nursery: trio.Nursery) -> None:

@@ -28,15 +28,15 @@ def simulate_slow_syncs(seed: int) -> Outcome:
             cluster.heal()
             world.run(ELECTION_DEADLINE_S)
             _check_hung_disk(cluster)
-            cluster.heal_and_check()
+            cluster.heal_faults_and_check_recovery()
     except Violation as violation:
         broken = str(violation)
     return Outcome(seed, len(cluster.slots), world.now - START_S, world.events, dict(cluster.checker.counts), broken)
 
 
 def _wait_for_leader(cluster: Cluster) -> int:
-    cluster.run_until(ELECTION_DEADLINE_S, lambda: cluster.agreed_leader() is not None)
-    if (leader := cluster.agreed_leader()) is None:
+    cluster.run_until(ELECTION_DEADLINE_S, lambda: cluster.leader_followed_by_all() is not None)
+    if (leader := cluster.leader_followed_by_all()) is None:
         raise Violation("liveness", "the members have no leader although their disks are fast")
     return leader
 
@@ -50,7 +50,7 @@ def _check_blocked_event_loop(cluster: Cluster) -> None:
         process.announce_slow_sync(tick * tick_s)
         cluster.world.run(tick_s)
     process.member.resume()
-    if cluster.run_until(1.0, lambda: cluster.agreed_leader() != leader):
+    if cluster.run_until(1.0, lambda: cluster.leader_followed_by_all() != leader):
         raise Violation("liveness", "the leader was deposed while a sync blocked its event loop")
 
 
@@ -58,7 +58,7 @@ def _check_slow_disks(cluster: Cluster, sync_s: float) -> None:
     leader, committed = _wait_for_leader(cluster), len(cluster.checker.committed)
     for slot in cluster.world.random.choice(([leader], sorted(set(cluster.slots) - {leader}), cluster.slots)):
         cluster.members[slot].sync_s = sync_s
-    if cluster.run_until(SYNCS * sync_s, lambda: cluster.agreed_leader() != leader):
+    if cluster.run_until(SYNCS * sync_s, lambda: cluster.leader_followed_by_all() != leader):
         raise Violation("liveness", f"the leader was deposed because of disk syncs that take {sync_s} s")
     if len(cluster.checker.committed) <= committed + 1:
         raise Violation("liveness", f"nothing is committed while disk syncs take {sync_s} s")

@@ -64,14 +64,14 @@ class ChangingMembershipCluster(Cluster):
             process for process in self.running_processes() if process.logic.is_leader and not process.member.paused
         ]:
             leader = self.world.random.choice(leaders)
-            leader.run(self._request_change, leader)
+            leader.run(self._request_membership_change, leader)
         self.world.schedule(self.world.random_delay(self._pause_s), self._run_operator_step)
 
-    def _request_change(self, leader: Process) -> None:
+    def _request_membership_change(self, leader: Process) -> None:
         world, membership = self.world, leader.logic.status.membership
-        change = self._choose_change(membership)
+        change = self._choose_membership_change(membership)
         if change == RemoveSlot(leader.slot):
-            leader.logic.changes.request_transfer(
+            leader.logic.changes.request_leadership_transfer(
                 world.random.choice(sorted(membership.assignments)), _DiscardedReply(), world.now
             )
         else:
@@ -83,7 +83,7 @@ class ChangingMembershipCluster(Cluster):
             aside = {leader.slot, *(slot for slot in self.slots if world.chance(0.3))}
             world.schedule(world.random.choice((0.0, 0.002, 0.1)), self._split_network, aside)
 
-    def _choose_change(self, membership: Membership) -> Change:
+    def _choose_membership_change(self, membership: Membership) -> Change:
         """Return a membership change towards the target number of voters. When that number is reached, pick a new
         target."""
         draw, slots = self.world.random, membership.assignments
@@ -107,9 +107,9 @@ class ChangingMembershipCluster(Cluster):
         links = [link for link in product(self.slots, self.slots) if (link[0] in aside) != (link[1] in aside)]
         for sender, to in links:
             self.network.close(sender, to, immediately=False)
-        self.world.schedule(self.world.random_delay(SPLIT_S), self._heal_split, links)
+        self.world.schedule(self.world.random_delay(SPLIT_S), self._heal_network_split, links)
 
-    def _heal_split(self, links: list[tuple[int, int]]) -> None:
+    def _heal_network_split(self, links: list[tuple[int, int]]) -> None:
         self._is_split = False
         for sender, to in links:
             self.network.open(sender, to)

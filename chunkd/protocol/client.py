@@ -47,7 +47,7 @@ from cluster.errors import (
     TrilithError,
     Unavailable,
     WireError,
-    from_wire,
+    error_from_wire,
 )
 from cluster.fairness import current_caller
 from cluster.identity import NodeIdentity
@@ -116,7 +116,9 @@ class ChunkClient:
         self.weight = node.weight
         self._hash_lists = HashListCache() if hash_lists is None else hash_lists
         self._buffers: list[memoryview] = []
-        self._buffers_max = memory_budget.scaled_count(16 * PIECE_BYTES, config.limits.chunk_connections_max, 0)
+        self._buffers_max = memory_budget.count_fitting_in_budget(
+            16 * PIECE_BYTES, config.limits.chunk_connections_max, 0
+        )
         self.address = dial = parse_address(node.dial or node.listen, config.base)
         self.published_address = dial
         """The address at which other daemons reach this daemon. It differs from `address` if the cluster was opened to
@@ -404,7 +406,7 @@ class ChunkClient:
 
         Raises the same errors as `get`.
         """
-        if self.cached_files is not None and (piece := self.cached_files.read_packed(chunk_id, offset, length)):
+        if self.cached_files is not None and (piece := self.cached_files.read_packed_chunk(chunk_id, offset, length)):
             return piece
         if (blocks := await self._get_blocks(chunk_id, offset, length, deadline, trace_id, space)) is None:
             return None
@@ -456,11 +458,11 @@ class ChunkClient:
                         f"{self.name} reports an invalid length of {found.length} bytes for chunk {chunk_id.hex()}",
                     )
                 data = await self._receive_throttled(stream, found.length)
-        if error := self._find_corruption(chunk_id, data, found.hashes):
+        if error := self._find_chunk_corruption(chunk_id, data, found.hashes):
             raise error
         return data, found.hashes
 
-    async def fetch_many(
+    async def fetch_chunk_batch(
         self, ids: Sequence[bytes], *, deadline: float, space: int = 1
     ) -> Sequence[VerifiedChunk | TrilithError]:
         """Read a batch of entire chunks as background work. For each id, return the chunk or the error that it caused.
@@ -482,7 +484,11 @@ class ChunkClient:
         found: list[VerifiedChunk | TrilithError] = []
         for chunk_id, entry in zip(ids, entries, strict=True):
             data, rest = rest[: entry.length], rest[entry.length :]
-            error = from_wire(entry.error) if entry.error else self._find_corruption(chunk_id, data, entry.hashes)
+            error = (
+                error_from_wire(entry.error)
+                if entry.error
+                else self._find_chunk_corruption(chunk_id, data, entry.hashes)
+            )
             found.append(error or (data, entry.hashes))
         return found
 
@@ -497,7 +503,7 @@ class ChunkClient:
             await host_bandwidth_limiter(self._config).wait("in", size, stream.deadline)
         return data
 
-    def _find_corruption(self, chunk_id: bytes, data: memoryview, hashes: bytes) -> Corrupt | None:
+    def _find_chunk_corruption(self, chunk_id: bytes, data: memoryview, hashes: bytes) -> Corrupt | None:
         if reason := chunk_mismatch_reason(chunk_id, len(data), hashes):
             return Corrupt("BadHeader", f"{self.name}: {reason}")
         wrong = first_corrupt_block(data, hashes, 0)
@@ -695,9 +701,9 @@ class ChunkClient:
         errors = await self._call(Method.COPY_MANY, body, list[WireError | None], deadline)
         if len(errors) != len(ids):
             raise Unavailable("BadAnswer", f"{self.name} returned {len(errors)} results for {len(ids)} chunks")
-        return [None if error is None else from_wire(error) for error in errors]
+        return [None if error is None else error_from_wire(error) for error in errors]
 
-    async def report_corrupt(
+    async def report_corrupt_replica(
         self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
     ) -> Verdict:
         """Report a replica that seems corrupt. The daemon verifies it, and the result is `good`, `bad` (the replica was
@@ -717,7 +723,7 @@ class ChunkClient:
             raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} verdicts for {len(ids)} chunks")
         return found
 
-    async def report_reads(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
+    async def report_chunk_reads(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
         """Report chunks that clients have read, so that the daemon verifies its replicas of them later.
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
@@ -747,7 +753,7 @@ class ChunkClient:
     async def status(self, *, deadline: float, workers: bytes = b"", is_last: bool = False) -> NodeStatus:
         """Return the status of the daemon and its disk. This call is made regularly, so it also closes unused transfer
         connections."""
-        self._pool.close_unused()
+        self._pool.close_unused_connections()
         status = await self._call(Method.STATUS, messages.StatusRequest(workers, is_last), NodeStatus, deadline)
         self.cached_files = (
             CachedFiles(status.folder, self._hash_lists) if status.folder and self.on_this_host else None

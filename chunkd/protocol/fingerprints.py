@@ -38,7 +38,7 @@ class Fingerprints:
     """An LRU cache of the fingerprints of verified blocks, keyed by chunk id."""
 
     def __init__(self, bytes_max: int = MEMORY_BYTES_MAX) -> None:
-        self._bytes_max = memory_budget.scaled_bytes(1 / 32, bytes_max)
+        self._bytes_max = memory_budget.bytes_for_budget_share(1 / 32, bytes_max)
         self._chunks: OrderedDict[bytes, bytearray] = OrderedDict()
         self._bytes = 0
 

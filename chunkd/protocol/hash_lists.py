@@ -25,7 +25,7 @@ class HashListCache:
     """LRU cache of verified hash lists by chunk id, with the `fingerprints` of blocks. May be shared by all clients."""
 
     def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
-        self._bytes_max = memory_budget.scaled_bytes(1 / 32, bytes_max)
+        self._bytes_max = memory_budget.bytes_for_budget_share(1 / 32, bytes_max)
         self.fingerprints = Fingerprints(self._bytes_max // 2)
         self._bytes = 0
         self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()

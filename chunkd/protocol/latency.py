@@ -29,7 +29,7 @@ class LatencyEstimate:
         self._at = now
 
     @property
-    def is_crowded(self) -> bool:
+    def are_most_connections_in_use(self) -> bool:
         """Whether more than three quarters of the connections to the node are in use."""
         return self.in_flight * 4 > self._connections_max * 3
 

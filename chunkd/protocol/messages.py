@@ -487,7 +487,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     * `boot` changes at each start of the daemon.
     * `bad` has the first 1,000 of the `bad_count` quarantined replicas. `missing` has some replicas that a reader did
       not find.
-    * `nearly_full` means that garbage on the disk must be deleted soon (`cluster.limits.Limits.is_nearly_full`).
+    * `nearly_full` means that garbage on the disk must be deleted soon (`cluster.limits.Limits.is_disk_nearly_full`).
     * `scrubbed_ms` is when the last complete scrub ended (0 if none has). `scrub_share` is the progress of the current
       scrub.
     * `errors` counts failed disk calls and corrupt replicas since the start.

@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 import trio
 
-from cluster.idle import TICK_S, is_idle, record_activity, sleep_until_poll, tick_number
+from cluster.idle import TICK_S, is_idle, record_activity, sleep_until_next_poll, wall_clock_tick_number
 
 POLLS_MAX = 16
 """Maximum number of healthy daemons polled per interval. With 300 disks, each is then polled within 20 s."""
@@ -42,37 +42,40 @@ class PollSchedule[N]:
     async def run(self) -> None:
         """Trigger the polls that are due at each interval, until cancelled."""
         while True:
-            await sleep_until_poll(self._interval_s)
+            await sleep_until_next_poll(self._interval_s)
             if self.allows_skipping and len(self._waiting) > POLLS_MAX * IDLE_POLL_INTERVAL_S:
                 record_activity()  # with this many daemons, the active schedule polls less often than the idle one
-            overdue, turns = trio.current_time() - IDLE_POLL_INTERVAL_S, int(tick_number() % self.idle_ticks == 0)
+            overdue, turns = (
+                trio.current_time() - IDLE_POLL_INTERVAL_S,
+                int(wall_clock_tick_number() % self.idle_ticks == 0),
+            )
             for position, (node, (turn, polled_at)) in enumerate(self._waiting.items()):
                 is_due = (position < turns or polled_at < overdue) if is_idle() else position < POLLS_MAX
-                if not self._may_skip(node) or is_due:
+                if not self._may_skip_poll(node) or is_due:
                     turn.set()
 
-    def _may_skip(self, node: N) -> bool:
+    def _may_skip_poll(self, node: N) -> bool:
         return (self.allows_skipping or is_idle()) and self._skip(node)
 
     def round_duration_s(self, daemons: int) -> float:
         """Return how long it takes to poll each of `daemons` daemons once."""
         return self._interval_s * (1 + daemons // POLLS_MAX)
 
-    async def wait_until_due(self, node: N, began: float) -> None:
+    async def wait_until_poll_due(self, node: N, began: float) -> None:
         """Wait until the next poll of a daemon is due. Call this after each poll, with the poll's start time as
         `began`."""
         if node in self._awaited:
             self._awaited.pop(node).set()
         if not (is_skipped := is_idle() and self._skip(node)):
-            await sleep_until_poll(max(0.0, began + self._interval_s - trio.current_time()))
-        if is_skipped or self._may_skip(node):
+            await sleep_until_next_poll(max(0.0, began + self._interval_s - trio.current_time()))
+        if is_skipped or self._may_skip_poll(node):
             self._waiting[node] = (turn := trio.Event()), began
             try:
                 await turn.wait()
             finally:
                 del self._waiting[node]
 
-    async def poll_all(self) -> None:
+    async def poll_skipped_daemons(self) -> None:
         """Poll the skipped daemons now, and wait at most one interval for their responses."""
         for node, (turn, _) in self._waiting.items():
             self._awaited.setdefault(node, trio.Event())

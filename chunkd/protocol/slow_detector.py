@@ -18,7 +18,7 @@ AVOID_SLOW_DAEMON_S = 30.0
 """How long a slow daemon is avoided. Afterwards it receives puts again, and one more slow put restarts this period."""
 
 
-class SlowDetector:
+class SlowDaemonDetector:
     """Detects whether one daemon's puts are consistently slow."""
 
     def __init__(self) -> None:

@@ -23,7 +23,7 @@ from cluster.errors import UNDECODABLE, Refused
 from cluster.mirror_folders import MIRRORS
 from cluster.text import human_bytes
 from cluster.twin_files import duplicate_file_paths, read_duplicated_file
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 
 
 class Capacity:
@@ -35,7 +35,7 @@ class Capacity:
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self.bytes_max = 0
-        self.volume = volume_of(layout.root)
+        self.volume = volume_of_folder(layout.root)
         self.volume_space = (0, 0)
         self._disk = disk
         self._layout = layout
@@ -114,7 +114,7 @@ class Capacity:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes - self._mirror_bytes()))
         return total, free
 
-    def describe_full(self, free: int, reserve: int) -> str:
+    def describe_why_disk_is_full(self, free: int, reserve: int) -> str:
         """Return a message that explains why the disk is full, given its free and reserved bytes."""
         root = self._layout.root
         with suppress(OSError):

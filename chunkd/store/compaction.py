@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from itertools import islice
 
 from chunkd.protocol.messages import PackUsage
-from chunkd.store.pack_format import PackLogEntry, Record, verified_content
+from chunkd.store.pack_format import PackLogEntry, Record, verified_record_content
 from chunkd.store.pack_reader import PackContents, PackFile
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import ChunkToPack
@@ -122,7 +122,7 @@ class Compaction:
         """Return whether there is compaction work for `step` to do."""
         if not self._packs.is_loaded or self._folder.health.state != "ok" or time.monotonic() < self._idle_until:
             return False
-        if self._job is None and self._choose_pack(is_nearly_full=is_nearly_full) is None:
+        if self._job is None and self._choose_pack_to_compact(is_nearly_full=is_nearly_full) is None:
             self._idle_until = self._next_scan_time()
             return False
         return True
@@ -138,7 +138,7 @@ class Compaction:
             if not self.is_due(is_nearly_full=is_low):
                 return False
             job, following = self._job, None
-            pack = job.pack if job else self._choose_pack(is_nearly_full=is_low)
+            pack = job.pack if job else self._choose_pack_to_compact(is_nearly_full=is_low)
             if pack is not None and self._table.packs.get(pack.id.number) is pack:
                 try:
                     following = self._continue_job(job or self._begin_job(pack), is_nearly_full=is_low)
@@ -150,7 +150,7 @@ class Compaction:
             self._job = following
             return True
 
-    def _choose_pack(self, *, is_nearly_full: bool) -> Pack | None:
+    def _choose_pack_to_compact(self, *, is_nearly_full: bool) -> Pack | None:
         table, now = self._table, self._table.wall()
         share = EXPIRED_SHARE_NEARLY_FULL if is_nearly_full else EXPIRED_SHARE
 
@@ -246,7 +246,7 @@ class Compaction:
                 if mark is None or (not is_low and not job.is_first_pass and self._is_trash_to_keep(mark)):
                     if (bytes_left := bytes_left - record.size) < 0 and handled:
                         break
-                    if content := verified_content(record, file.read(record.offset, record.size)):
+                    if content := verified_record_content(record, file.read(record.offset, record.size)):
                         chunks.append(ChunkToPack(record.name, *content, mark.hour if mark else None))
                     elif mark is None:
                         self._packs.quarantine(record)
@@ -259,10 +259,10 @@ class Compaction:
         folder.flush_deletion_logs()
 
     def _is_trash_to_keep(self, mark: PackLogEntry) -> bool:
-        return self._table.is_trash(mark) and self._table.find(mark.record.name) is None
+        return self._table.is_unexpired_trash_entry(mark) and self._table.find(mark.record.name) is None
 
     def _read_new_deletion_marks(self, job: _CompactionJob) -> None:
-        marks = self._folder.read_marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
+        marks = self._folder.read_pack_log_marks(job.pack, min(job.log_bytes, job.pack.log_bytes))
         job.deleted |= {mark.record: mark for mark in marks if mark.is_deletion}
         job.log_bytes = job.pack.log_bytes
 

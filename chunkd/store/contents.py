@@ -15,7 +15,7 @@ from chunkd.store.layout import (
     parse_trash_or_quarantine_file_name,
     replace_file,
 )
-from chunkd.store.pack_format import PackId, PackLogEntryKind, encode_pack_log_entry, is_intact
+from chunkd.store.pack_format import PackId, PackLogEntryKind, encode_pack_log_entry, is_record_intact
 from chunkd.store.pack_reader import PackFile, pack_ids, read_pack_contents, read_pack_log_entries
 from chunkd.store.seen_revisions import ChunkName
 from cluster.disk import Disk
@@ -105,7 +105,7 @@ def _restore_records(disk: Disk, layout: Layout, pack: PackId, wanted: set[Chunk
     marks, restored = read_pack_log_entries(disk, layout, pack), set()
     with PackFile(disk, layout.pack_path(pack)) as file:
         for record in sorted(mark.record for mark in marks):
-            if record.name in wanted and is_intact(pack, record, file.read(record.offset, record.size)):
+            if record.name in wanted and is_record_intact(pack, record, file.read(record.offset, record.size)):
                 wanted.remove(record.name)
                 restored.add(record)
     if restored:

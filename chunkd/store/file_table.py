@@ -1,5 +1,5 @@
-"""Keeps the ids of the chunks that are stored as files in memory, so that `has_files` and `list_page` need not read
-large folders.
+"""Keeps the ids of the chunks that are stored as files in memory, so that `has_chunk_files` and `list_page` need not
+read large folders.
 
 The cached ids of a folder are trusted only while the folder's modification time is the same as after this process last
 changed it. So a file that another program deletes or adds is detected immediately. A folder that is small, has changed
@@ -83,7 +83,7 @@ class FileTable:
         return False
 
     @contextmanager
-    def tracking_change(self, name: ChunkName, *, exists: bool) -> Iterator[None]:
+    def tracking_chunk_file_change(self, name: ChunkName, *, exists: bool) -> Iterator[None]:
         """Update the index for a chunk file that the `with` block adds or removes. Every such change must use this."""
         key = _folder_key(name)
         folder = self._folder(key)
@@ -95,12 +95,12 @@ class FileTable:
             if folder.changes is not None:
                 folder.changes[name[1]] = exists
 
-    def may_have(self, name: ChunkName) -> bool:
+    def may_have_chunk_file(self, name: ChunkName) -> bool:
         """Return False if the index shows that the chunk is not stored as a file. Does not access the disk."""
         is_loaded, folder = self._is_loaded, self._folders.get(_folder_key(name))
         return not is_loaded or (folder is not None and bool(folder.ids) and folder.has(name[1]))
 
-    def has_files(self, names: Sequence[ChunkName]) -> list[bool]:
+    def has_chunk_files(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it is stored as a file. Raises OSError."""
         trusted = {key for key in set(map(_folder_key, names)) if self._can_use_cached_listing(key)}
         return [

@@ -41,7 +41,7 @@ from cluster.twin_files import (
     FORMAT_NAME,
     encode_checksummed_line,
     has_format_file,
-    outdated_copies,
+    outdated_file_copies,
     read_duplicated_file,
 )
 
@@ -224,7 +224,7 @@ def format_disk(directory: Path, cluster_id: str, disk_id: str, node: str = "", 
     disk = disk or Disk()
     layout = Layout(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    require_empty(directory, disk)
+    require_empty_folder(directory, disk)
     for folder in (layout.temp, layout.quarantine, layout.trash):
         if not disk.exists(folder):
             disk.make_new_directory(folder)
@@ -233,7 +233,7 @@ def format_disk(directory: Path, cluster_id: str, disk_id: str, node: str = "", 
     disk.sync_directory(directory.parent)
 
 
-def require_empty(directory: Path, disk: Disk | None = None) -> None:
+def require_empty_folder(directory: Path, disk: Disk | None = None) -> None:
     """Check that a folder is empty, apart from what an interrupted `format_disk` leaves. Raises Refused (DiskNotEmpty)
     otherwise."""
     disk, layout = disk or Disk(), Layout(directory)
@@ -270,7 +270,7 @@ def _replace_format(disk: Disk, layout: Layout, folder_format: FolderFormat) -> 
 def replace_both_file_copies(disk: Disk, layout: Layout, path: Path, text: bytes) -> None:
     """Durably write `text` to both copies of a file that is stored twice. A copy that already has the text is
     skipped."""
-    for one in outdated_copies(path, text):
+    for one in outdated_file_copies(path, text):
         replace_file(disk, layout, one, [encode_checksummed_line(text)])
         disk.sync_directory(layout.root)
 

@@ -62,7 +62,7 @@ class PackFolder:
                         if not pack.unlogged:
                             table.unlogged.remove(number)
 
-    def read_marks(self, pack: Pack, start: int = 0) -> list[PackLogEntry]:
+    def read_pack_log_marks(self, pack: Pack, start: int = 0) -> list[PackLogEntry]:
         """Return a pack's marks (entries that declare a record deleted, corrupt or moved): those in its log from offset
         `start`, followed by those not yet written to the log.
 
@@ -75,10 +75,10 @@ class PackFolder:
         if is_intact and log_bytes >= pack.log_bytes:
             pack.log_bytes = log_bytes
             return marks + pack.unlogged
-        self.discard_log(pack)
+        self.discard_deletion_log(pack)
         return pack.unlogged.copy()
 
-    def discard_log(self, pack: Pack) -> None:
+    def discard_deletion_log(self, pack: Pack) -> None:
         """Erase a pack's deletion log durably, and queue the log's valid entries to be written again. The caller holds
         `change_lock`."""
         path = self.layout.pack_path(pack.id, ".log")
@@ -126,7 +126,7 @@ class PackFolder:
             self.table.forget_pack(pack)
             for source in self.table.packs.copy().values():
                 if pack.id in source.moved_to:
-                    self.table.record_move(source, pack.id, 0)
+                    self.table.record_move_to_other_pack(source, pack.id, 0)
             self._remove_orphaned_indexes_and_logs()
         self.flush_deletion_logs()
 

@@ -159,11 +159,11 @@ def correct_record_header(pack: PackId, offset: int, data: Bytes) -> tuple[Recor
         tried = b"%b%c%b" % (head[:at], value, head[at + 1 :])
         if tried.endswith(_checksum(pack, tried[: _HEAD.size] + encoded_offset)):
             found = decode_record_header(pack, offset, tried)
-            return found if found and verified_content(found[0], data) else None
+            return found if found and verified_record_content(found[0], data) else None
     return None
 
 
-def verified_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
+def verified_record_content(record: Record, data: Bytes) -> tuple[memoryview, bytes] | None:
     """Return the chunk's bytes and their hash list if the bytes match the chunk id, and otherwise None. The rest of the
     record may be damaged."""
     content = split_record(record, data)[1]
@@ -177,7 +177,7 @@ def split_record(record: Record, data: Bytes) -> tuple[bytes, memoryview]:
     return bytes(data[RECORD_HEADER_BYTES : size - record.length]), memoryview(data)[size - record.length : size]
 
 
-def is_intact(pack: PackId, record: Record, data: Bytes) -> bool:
+def is_record_intact(pack: PackId, record: Record, data: Bytes) -> bool:
     """Return whether the header, the hash list and the content in the `data` of a record are all valid."""
     head = decode_record_header(pack, record.offset, data)
     hashes, content = split_record(record, data)

@@ -13,11 +13,11 @@ from contextlib import contextmanager
 from chunkd.store.capacity import file_size
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import PackLogEntry, PackLogEntryKind, Record, encode_entry, verified_content
+from chunkd.store.pack_format import PackLogEntry, PackLogEntryKind, Record, encode_entry, verified_record_content
 from chunkd.store.pack_reader import PackContents, PackFile, pack_ids, read_pack_contents
 from chunkd.store.pack_table import Pack
 from chunkd.store.pack_writer import PackWriter
-from chunkd.store.saved_table import SavedTable
+from chunkd.store.saved_table import SavedPackTable
 from chunkd.store.seen_revisions import ChunkName
 from cluster.log import get_logger
 
@@ -39,7 +39,7 @@ class PackLoader:
         self._writer = writer
         self._on_lost = on_lost
 
-    def load_saved_table(self, saved: SavedTable) -> Iterator[None]:
+    def load_saved_table(self, saved: SavedPackTable) -> Iterator[None]:
         """Load the saved pack table into memory, yielding after each step. The packs themselves must already be
         registered in the in-memory table. Does not raise."""
         is_damaged = not saved.summary.packs
@@ -47,7 +47,7 @@ class PackLoader:
             if (entries := saved.read_group(group)) is None:
                 is_damaged = True
             else:
-                self._table.add_saved_group(group, entries)
+                self._table.merge_saved_entry_group(group, entries)
             yield
         if is_damaged:
             self._folder.discard_saved_pack_table()
@@ -56,7 +56,7 @@ class PackLoader:
         for record in saved.summary.corrupt:
             self._table.apply(PackLogEntry(record, PackLogEntryKind.CORRUPT, 0))
 
-    def load_changes(self, saved: SavedTable) -> Iterator[None]:
+    def load_changes_since_table_save(self, saved: SavedPackTable) -> Iterator[None]:
         """Update the in-memory pack table for the changes made since it was last saved, yielding after each step. May
         be repeated after an error."""
         # Usually records that were deleted or moved before compaction removed their pack.
@@ -64,7 +64,7 @@ class PackLoader:
             yield
         for pack in saved.summary.packs:
             if self._table.packs.get(pack.id.number) is pack:
-                for mark in self._folder.read_marks(pack, pack.log_bytes):
+                for mark in self._folder.read_pack_log_marks(pack, pack.log_bytes):
                     if mark.fate == PackLogEntryKind.MOVED or self._table.has_record(mark.record):
                         self._table.apply(mark)
             yield
@@ -74,7 +74,7 @@ class PackLoader:
                 with self._logging_read_errors(pack):
                     self._restore_dropped_records(pack)
                     for target in lacking:
-                        self._table.record_move(pack, target, file_size(self._layout.pack_path(target)))
+                        self._table.record_move_to_other_pack(pack, target, file_size(self._layout.pack_path(target)))
                 yield
 
     def _restore_dropped_records(self, pack: Pack) -> None:
@@ -82,13 +82,13 @@ class PackLoader:
         record. Chunks that had been deleted become orphans."""
         table = self._table
         dropped = sorted(
-            {mark.record for mark in self._folder.read_marks(pack) if mark.fate == PackLogEntryKind.DROPPED}
+            {mark.record for mark in self._folder.read_pack_log_marks(pack) if mark.fate == PackLogEntryKind.DROPPED}
         )
         needed = (one for one in dropped if table.find(one.name) is None or one.name in table.corrupt)
         with PackFile(self._disk, self._layout.pack_path(pack.id)) as file:
-            valid = {one for one in needed if verified_content(one, file.read(one.offset, one.size))}
+            valid = {one for one in needed if verified_record_content(one, file.read(one.offset, one.size))}
         if valid:
-            self._folder.discard_log(pack)
+            self._folder.discard_deletion_log(pack)
             with table.guard:
                 pack.unlogged = [mark for mark in pack.unlogged if mark.record not in valid]
             _log.warning("records_taken_back", pack=str(pack.id), chunks=len(valid))
@@ -109,9 +109,9 @@ class PackLoader:
             for _ in self._load_new_packs():
                 pass
 
-    def maybe_refresh(self, numbers: Iterable[int]) -> bool:
+    def refresh_if_packs_changed(self, numbers: Iterable[int]) -> bool:
         """Call `refresh` if one of these packs was truncated or deleted, and return whether that was the case."""
-        if has_shrunk := any(map(self._has_shrunk, filter(None, map(self._table.packs.get, numbers)))):
+        if has_shrunk := any(map(self._has_pack_shrunk, filter(None, map(self._table.packs.get, numbers)))):
             self.refresh()
         return has_shrunk
 
@@ -119,7 +119,7 @@ class PackLoader:
         """Add the records of a closed pack to the in-memory pack table. Return the pack's contents, and the log entries
         of its deleted records."""
         table, size = self._table, max(pack.size, self._layout.pack_path(pack.id).stat().st_size)
-        marks = self._folder.read_marks(pack)
+        marks = self._folder.read_pack_log_marks(pack)
         deleted = {mark.record: mark for mark in marks if mark.is_deletion}
         corrupt = {mark.record for mark in marks if mark.fate == PackLogEntryKind.CORRUPT and mark.record.offset < size}
         corrupt.difference_update(deleted)
@@ -147,7 +147,7 @@ class PackLoader:
         the index if it is missing."""
         contents = read_pack_contents(self._disk, self._layout, pack.id, size)
         if contents.was_scanned:
-            known = self._table.records_in({pack.id.number}) if pack.record_bytes else ()
+            known = self._table.records_in_packs({pack.id.number}) if pack.record_bytes else ()
             damaged = corrupt.union(known).difference(contents.records)
             contents.corrupt += damaged
             contents.records = sorted([*contents.records, *damaged])
@@ -156,16 +156,16 @@ class PackLoader:
                 self._folder.write_index(pack.id, size, b"".join(map(encode_entry, contents.records)))
         return contents
 
-    def _has_shrunk(self, pack: Pack) -> bool:
+    def _has_pack_shrunk(self, pack: Pack) -> bool:
         is_empty = pack is not self._writer.open_pack and not pack.size
         return is_empty or pack.size > file_size(self._layout.pack_path(pack.id))
 
     def _remove_vanished_records(self) -> Iterator[Record]:
-        shrunk = {number: pack for number, pack in self._table.packs.copy().items() if self._has_shrunk(pack)}
+        shrunk = {number: pack for number, pack in self._table.packs.copy().items() if self._has_pack_shrunk(pack)}
         for pack in shrunk.values():
             self._writer.close(pack)
         sizes = {number: file_size(self._layout.pack_path(pack.id)) for number, pack in shrunk.items()}
-        for record in self._table.records_in({number for number, pack in shrunk.items() if pack.size}):
+        for record in self._table.records_in_packs({number for number, pack in shrunk.items() if pack.size}):
             if record.offset >= sizes[record.pack]:
                 self._table.remove(record)
                 yield record

@@ -78,10 +78,10 @@ class PackFile:
         pages = -(-(before + length) // PAGE_BYTES)
         aligned = memoryview(mmap.mmap(-1, pages * PAGE_BYTES, mmap.MAP_PRIVATE))
         try:
-            self._disk.bypass_cache(self.fd, True)
+            self._disk.set_direct_io(self.fd, True)
             return aligned[: self._disk.read_into(self.fd, aligned, offset - before)][before : before + length]
         finally:
-            self._disk.bypass_cache(self.fd, False)
+            self._disk.set_direct_io(self.fd, False)
 
 
 def pack_ids(disk: Disk, layout: Layout, suffix: str = ".pack") -> list[PackId]:
@@ -150,7 +150,10 @@ def _scan_pack(file: PackFile, pack: PackId, size: int) -> Iterator[tuple[Record
         window, done = bytes(file.read(start, min(size - start, length))), 0
         while done < SCAN_BYTES and (head := _next_record_header(pack, window, start, done)):
             record = head[0]
-            yield *head, pack_format.verified_content(record, memoryview(window)[record.offset - start :]) is not None
+            yield (
+                *head,
+                pack_format.verified_record_content(record, memoryview(window)[record.offset - start :]) is not None,
+            )
             done = record.end - start
         start += max(done, SCAN_BYTES)
 

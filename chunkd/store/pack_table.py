@@ -59,13 +59,13 @@ class Pack(msgspec.Struct, array_like=True):
     moved_to: dict[PackId, int] = {}
     moved_hour: int = 0
 
-    def add_move(self, target: PackId, size: int, hour: int) -> None:
+    def add_move_to_other_pack(self, target: PackId, size: int, hour: int) -> None:
         # Copy the dictionary, because a save of the pack table that is in progress may share it.
         moved_to = self.moved_to | {target: size}
         self.moved_to = {one: size for one, size in moved_to.items() if size}
         self.moved_hour = max(self.moved_hour, hour if size else 0)
 
-    def add_expired(self, size: int, hour: int) -> None:
+    def add_expired_trash_bytes(self, size: int, hour: int) -> None:
         self.expired_bytes += size
         self.expired_hour = hour if self.expired_hour is None else min(hour, self.expired_hour)
 
@@ -125,7 +125,7 @@ class PackTable:
                 break
         return found
 
-    def records_in(self, packs: Set[int]) -> Iterator[Record]:
+    def records_in_packs(self, packs: Set[int]) -> Iterator[Record]:
         """Yield the table's records that are in these packs. This searches the entire table."""
         for group in list(self.groups) if packs else ():
             entries = bytes(self.groups[group])
@@ -163,15 +163,15 @@ class PackTable:
         if successor is not None:
             source, target = self.packs[record.pack], self.packs[successor.pack]
             if source.moved_to.get(target.id, 0) < successor.end:
-                self.record_move(source, target.id, max(target.size, successor.end))
+                self.record_move_to_other_pack(source, target.id, max(target.size, successor.end))
         self.mark(record, PackLogEntryKind.DROPPED)
 
-    def record_move(self, source: Pack, target: PackId, size: int) -> None:
+    def record_move_to_other_pack(self, source: Pack, target: PackId, size: int) -> None:
         """Record in the log of the pack `source` that some of its records were copied to the pack `target` (see
         `encode_move_log_entry`)."""
         self.mark(encode_move_log_entry(source.id.number, target, size), PackLogEntryKind.MOVED)
 
-    def add_saved_group(self, group: int, entries: bytearray) -> None:
+    def merge_saved_entry_group(self, group: int, entries: bytearray) -> None:
         """Merge one array (group) of entries from the saved pack table with the records that were stored since
         startup."""
         with self.guard:
@@ -213,7 +213,7 @@ class PackTable:
         record = mark.record
         with self.guard:
             if mark.fate == PackLogEntryKind.MOVED:
-                self.packs[record.pack].add_move(*decode_move_log_entry(record), mark.hour)
+                self.packs[record.pack].add_move_to_other_pack(*decode_move_log_entry(record), mark.hour)
                 return
             if mark.fate == PackLogEntryKind.CORRUPT:
                 if self.has_record(record):
@@ -221,12 +221,12 @@ class PackTable:
                 return
             self.remove(record)
             pack = self.packs[record.pack]
-            if self.is_trash(mark):
+            if self.is_unexpired_trash_entry(mark):
                 pack.trash[mark.hour] = pack.trash.get(mark.hour, 0) + record.size
             else:
-                pack.add_expired(record.size, mark.hour)
+                pack.add_expired_trash_bytes(record.size, mark.hour)
 
-    def is_trash(self, mark: PackLogEntry) -> bool:
+    def is_unexpired_trash_entry(self, mark: PackLogEntry) -> bool:
         """Return whether this entry of a pack's log moved its record to the trash, and the record has not expired there
         yet."""
         return mark.fate == PackLogEntryKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
@@ -237,7 +237,7 @@ class PackTable:
         with self.guard:
             for pack in self.packs.values():
                 while pack.trash and is_expired(hour := min(pack.trash), self.trash_s, now):
-                    pack.add_expired(pack.trash.pop(hour), hour)
+                    pack.add_expired_trash_bytes(pack.trash.pop(hour), hour)
 
 
 def _decode_entry(space: int, entry: Entries) -> Record | None:

@@ -106,7 +106,7 @@ class PackWriter:
                 self._next = None
             try:
                 self._folder.health.check_writable()
-                self._write_records(self._pack_for(batch.chunks), batch.chunks)
+                self._write_records(self._pack_for_chunks(batch.chunks), batch.chunks)
                 batch.error = None
             except Unavailable as error:
                 batch.error = error
@@ -141,7 +141,7 @@ class PackWriter:
                 else:
                     self._table.mark(record, PackLogEntryKind.TRASHED, chunk.trashed_hour)
 
-    def _pack_for(self, chunks: list[ChunkToPack]) -> Pack:
+    def _pack_for_chunks(self, chunks: list[ChunkToPack]) -> Pack:
         """Return the pack to write these chunks to: the open pack if they fit and no other program has deleted or
         truncated it, and otherwise a new pack."""
         pack, layout = self.open_pack, self._folder.layout
@@ -149,7 +149,7 @@ class PackWriter:
             pack is not None
             and pack.size + sum(record_bytes(len(chunk.data)) for chunk in chunks) <= PACK_BYTES_MAX
             and len(self._entries) // ENTRY_BYTES + len(chunks) <= PACK_RECORDS_MAX
-            and self._is_unchanged(pack)
+            and self._is_pack_file_unchanged(pack)
         ):
             return pack
         self._close()
@@ -163,7 +163,7 @@ class PackWriter:
         self._disk.sync_directory(layout.packs)
         return pack
 
-    def _is_unchanged(self, pack: Pack) -> bool:
+    def _is_pack_file_unchanged(self, pack: Pack) -> bool:
         try:
             found = self._folder.layout.pack_path(pack.id).stat()
         except FileNotFoundError:

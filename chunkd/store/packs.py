@@ -19,12 +19,19 @@ from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
 from chunkd.store.layout import PACKS_FORMAT, read_format
 from chunkd.store.pack_folder import PackFolder
-from chunkd.store.pack_format import PACKED_BYTES_MAX, PackId, PackLogEntryKind, Record, is_intact, verified_content
+from chunkd.store.pack_format import (
+    PACKED_BYTES_MAX,
+    PackId,
+    PackLogEntryKind,
+    Record,
+    is_record_intact,
+    verified_record_content,
+)
 from chunkd.store.pack_loader import PackLoader
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import ChunkToPack, PackWriter
 from chunkd.store.reader import PackedChunk
-from chunkd.store.saved_table import SavedTable, save_table
+from chunkd.store.saved_table import SavedPackTable, save_pack_table
 from chunkd.store.seen_revisions import ChunkName
 from cluster.errors import Corrupt, Unavailable
 
@@ -53,7 +60,7 @@ class Packs:
         self._disk = folder.disk
         self._layout = folder.layout
         self.is_enabled = read_format(self._layout.root).format == PACKS_FORMAT
-        saved = SavedTable(self._disk, self._layout)
+        saved = SavedPackTable(self._disk, self._layout)
         self.table.packs = {pack.id.number: pack for pack in saved.summary.packs}
         self.table.unlogged = {pack.id.number for pack in saved.summary.packs if pack.unlogged}
         numbers = [*self.table.packs, *(pack.number for pack in pack_ids(self._disk, self._layout))]
@@ -73,17 +80,17 @@ class Packs:
         """Load the pack table, yielding after each step. May be repeated if it raises OSError."""
         if self._saved is not None:
             yield from self._saved_steps
-            yield from self.loader.load_changes(self._saved)
+            yield from self.loader.load_changes_since_table_save(self._saved)
             self._saved = None
             self._loaded.set()
 
     @property
-    def is_save_due(self) -> bool:
+    def is_pack_table_save_due(self) -> bool:
         """Whether the saved pack table lacks so many changes that the next start would be slow."""
         has_changed = self.table.changes >= max(SAVE_CHANGES_MIN, self.table.count * SAVE_SHARE)
         return has_changed and self.is_loaded and self.folder.health.state == "ok"
 
-    def require_loaded(self) -> None:
+    def require_pack_table_loaded(self) -> None:
         """Wait briefly for the pack table to load. Raises Unavailable (Loading) if it is still not loaded."""
         if not self.is_loaded and not self._loaded.wait(self._wait_until - time.monotonic()):
             raise Unavailable(
@@ -94,7 +101,7 @@ class Packs:
         """Record that the cluster has at least this feature level, and enable packs if the level allows them."""
         self.is_enabled |= level >= PACKS_LEVEL
 
-    def should_pack(self, length: int) -> bool:
+    def should_pack_chunk(self, length: int) -> bool:
         """Return whether a new chunk of this length is stored in a pack."""
         return self.is_enabled and length <= PACKED_BYTES_MAX
 
@@ -114,13 +121,13 @@ class Packs:
                 return PackedChunk(pack, record, data)
         return None
 
-    def open_while_loading(self, name: ChunkName) -> PackedChunk | None:
+    def open_chunk_while_table_loads(self, name: ChunkName) -> PackedChunk | None:
         """Read a chunk before the pack table has finished loading. Return None unless its location is already known and
         its record is intact."""
         saved = self._saved
         if record := self.table.find(name) or (saved.find(name) if saved else None):
             with suppress(OSError), PackFile(self._disk, self._layout.pack_path(pack := self._pack_id(record))) as file:
-                if is_intact(pack, record, data := file.read(record.offset, record.size)):
+                if is_record_intact(pack, record, data := file.read(record.offset, record.size)):
                     return PackedChunk(pack, record, data)
         return None
 
@@ -139,11 +146,11 @@ class Packs:
         rewritten if the disk accepts writes. Raises Unavailable (Loading, Overloaded).
         """
         while found := self._read_record(name, direct=True):
-            is_good = is_intact(*found)
+            is_good = is_record_intact(*found)
             # After a transient read error, the pack's log permanently marks an intact record as corrupt. So only
             # writing a new record ends the chunk's quarantine.
             needs_record = name in self.table.corrupt if is_good else repair
-            if needs_record and (content := verified_content(*found[1:])):
+            if needs_record and (content := verified_record_content(*found[1:])):
                 self.folder.health.errors += not is_good
                 is_good = True
                 with suppress(Unavailable):
@@ -169,7 +176,7 @@ class Packs:
             return True
 
     def _read_record(self, name: ChunkName, *, direct: bool) -> tuple[PackId, Record, memoryview] | None:
-        self.require_loaded()
+        self.require_pack_table_loaded()
         while True:
             with self.table.guard:
                 if (record := self.table.find(name)) is None:
@@ -183,7 +190,7 @@ class Packs:
                 if error.errno in OUT_OF_RESOURCES:  # a lack of resources does not mean that the replica is corrupt
                     raise self.folder.health.classify_error(error, f"reading chunk {name[1].hex()}") from error
             if len(data) < record.size:
-                self.loader.maybe_refresh([record.pack])
+                self.loader.refresh_if_packs_changed([record.pack])
             if self.table.has_record(record):
                 return pack, record, data
 
@@ -197,27 +204,27 @@ class Packs:
     def has_records(self, names: Sequence[ChunkName]) -> list[bool]:
         """Return for each chunk whether it has a record that is not quarantined. Raises Unavailable (Loading) and
         OSError."""
-        self.require_loaded()
+        self.require_pack_table_loaded()
         records = [self.table.find(name) for name in names]
-        if self.loader.maybe_refresh({record.pack for record in records if record}):
+        if self.loader.refresh_if_packs_changed({record.pack for record in records if record}):
             records = [self.table.find(name) for name in names]
         return [record is not None and record.name not in self.table.corrupt for record in records]
 
     def list_page(self, space: int, after: bytes, limit: int) -> list[bytes]:
         """Return up to `limit` ids of packed chunks greater than `after`, in order. Raises Unavailable (Loading) and
         OSError."""
-        self.require_loaded()
+        self.require_pack_table_loaded()
         if not after:
             self.loader.refresh()
         return self.table.list_page(space, after, limit)
 
-    def records_after(self, number: int | None, offset: int) -> list[Record]:
+    def next_records_to_scrub(self, number: int | None, offset: int) -> list[Record]:
         """Return the next records to scrub: those after `offset` in pack `number`, or else those of the next older pack
         that has any.
 
         If `number` is None, start with the newest pack. Raises the same errors as `list_page`.
         """
-        self.require_loaded()
+        self.require_pack_table_loaded()
         for one in sorted((one for one in self.table.packs.copy() if number is None or one <= number), reverse=True):
             after = offset if one == number else -1
             if records := [
@@ -229,7 +236,7 @@ class Packs:
         return []
 
     def scrub_progress_at(self, number: int, offset: int) -> float:
-        """Return the fraction of all pack bytes that `records_after` has passed when it reaches this pack and
+        """Return the fraction of all pack bytes that `next_records_to_scrub` has passed when it reaches this pack and
         offset."""
         sizes = {one: pack.size for one, pack in self.table.packs.copy().items()}
         passed = min(offset, sizes.get(number, 0)) + sum(size for one, size in sizes.items() if one > number)
@@ -243,12 +250,12 @@ class Packs:
                 records = self.writer.open_pack_records(pack)
                 return self.loader.load_pack(pack)[0].records if records is None else records
             except OSError:
-                return sorted(self.table.records_in({number}))
+                return sorted(self.table.records_in_packs({number}))
 
     def stat(self, name: ChunkName) -> tuple[int, float] | None:
         """Return the size of a chunk's record and its pack's modification time, or None if the chunk is missing or
         quarantined. Raises Unavailable (Loading) and OSError."""
-        self.require_loaded()
+        self.require_pack_table_loaded()
         with suppress(FileNotFoundError):
             if (record := self.table.find(name)) and name not in self.table.corrupt:
                 return record.size, self._layout.pack_path(self._pack_id(record)).stat().st_mtime
@@ -268,7 +275,7 @@ class Packs:
 
         Raises Unavailable (Loading).
         """
-        self.require_loaded()
+        self.require_pack_table_loaded()
         fate = PackLogEntryKind.DROPPED if erase or not self.table.trash_s else PackLogEntryKind.TRASHED
         deleted = set()
         with self.folder.change_lock:
@@ -290,7 +297,7 @@ class Packs:
         with folder.change_lock:
             self.loader.refresh()
             folder.flush_deletion_logs()
-            if self.is_save_due and has_free_space:
+            if self.is_pack_table_save_due and has_free_space:
                 table.changes = 0
                 with (
                     folder.ignoring_write_errors("saving the index of packed chunks"),
@@ -299,7 +306,7 @@ class Packs:
                     # Sync the packs' logs first, so that no later entry is written below the log length that the saved
                     # pack table records.
                     self._disk.sync_filesystem(self._layout.root)
-                    save_table(self._disk, self._layout, table)
+                    save_pack_table(self._disk, self._layout, table)
 
     def close(self) -> None:
         """Close the open pack, and write the pending entries to the packs' deletion logs."""

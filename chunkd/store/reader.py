@@ -18,7 +18,7 @@ from chunkd.protocol.chunk_format import (
     hash_blocks,
 )
 from chunkd.store.health import DiskHealth
-from chunkd.store.pack_format import PackId, Record, split_record, verified_content
+from chunkd.store.pack_format import PackId, Record, split_record, verified_record_content
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
@@ -128,7 +128,7 @@ class PackedChunk:
         self.hashes, self.data = split_record(record, data)
         reason = chunk_mismatch_reason(self.name, self.length, self.hashes)
         if reason is not None:
-            if (derived := verified_content(record, data)) is None:
+            if (derived := verified_record_content(record, data)) is None:
                 raise Corrupt("BadHeader", reason)
             self.hashes = derived[1]
 

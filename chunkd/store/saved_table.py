@@ -24,7 +24,7 @@ from cluster.errors import UNDECODABLE
 _TRAILER = struct.Struct("=II")  # in the machine's byte order, like the entries
 
 
-class TableSummary(msgspec.Struct, array_like=True):
+class PackTableSummary(msgspec.Struct, array_like=True):
     """The summary in a saved pack table: the packs, the quarantined records, and the offset, length and checksum of
     each group of entries."""
 
@@ -33,18 +33,18 @@ class TableSummary(msgspec.Struct, array_like=True):
     groups: dict[int, tuple[int, int, int]] = {}
 
 
-class SavedTable:
+class SavedPackTable:
     """Reads the saved pack table as it was at startup. If the file cannot be read, `summary` is empty."""
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self._disk = disk
         self._path = layout.table
-        self.summary = TableSummary()
+        self.summary = PackTableSummary()
         with suppress(OSError, struct.error, *UNDECODABLE), PackFile(disk, self._path) as file:
             end = max(0, disk.size(file.fd) - _TRAILER.size)
             length, checksum = _TRAILER.unpack(file.read(end, _TRAILER.size))
             if length <= end and crc32c(data := bytes(file.read(end - length, length))) == checksum:
-                self.summary = msgspec.msgpack.decode(data, type=TableSummary)
+                self.summary = msgspec.msgpack.decode(data, type=PackTableSummary)
 
     def read_group(self, group: int) -> bytearray | None:
         """Return the entries of one array (group) of the saved pack table, or None if they are missing or damaged."""
@@ -60,7 +60,7 @@ class SavedTable:
         return find_record(self.read_group(table_group_of_chunk(name)) or b"", name)
 
 
-def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:
+def save_pack_table(disk: Disk, layout: Layout, table: PackTable) -> None:
     """Write the pack table to its file, replacing the previous file. Raises OSError.
 
     Puts may continue meanwhile, but nothing else may change the table.
@@ -68,10 +68,10 @@ def save_table(disk: Disk, layout: Layout, table: PackTable) -> None:
     replace_file(disk, layout, layout.table, _encode_table(table))
 
 
-def _summarize(table: PackTable) -> TableSummary:
+def _summarize(table: PackTable) -> PackTableSummary:
     with table.guard:
         packs = [replace(pack, trash=pack.trash.copy(), unlogged=pack.unlogged.copy()) for pack in table.packs.values()]
-        return TableSummary(packs, list(table.corrupt.values()))
+        return PackTableSummary(packs, list(table.corrupt.values()))
 
 
 def _encode_table(table: PackTable) -> Iterator[bytes]:

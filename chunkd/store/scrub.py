@@ -117,26 +117,26 @@ class Scrub:
         pace, began = self.pace, self._clock()
         pace.advance(began, self._store.count)
         gather_s = min(STEP_WAIT_S_MIN, self._interval_s / 100)
-        if is_repairing and pace.late_s < YIELD_SHARE * self._interval_s:
+        if is_repairing and pace.seconds_behind_schedule < YIELD_SHARE * self._interval_s:
             return gather_s
-        while pace.late_s >= 0:
+        while pace.seconds_behind_schedule >= 0:
             if not self._names and not self._queue_next_chunks():
                 return min(STEP_WAIT_S_MAX, self._interval_s / 4)
-            self._verify_next()
-            pace.record_verified(1)
+            self._verify_next_replica()
+            pace.record_verified_replicas(1)
             if self._clock() >= began + TURN_S:
                 return 0.0
-        return min(max(-pace.late_s, gather_s), STEP_WAIT_S_MAX)
+        return min(max(-pace.seconds_behind_schedule, gather_s), STEP_WAIT_S_MAX)
 
     def postpone(self) -> bool:
         """Postpone the replicas that are due to a later step. Return False if the scrub is too far behind schedule for
         that. Does not block."""
         self.pace.advance(self._clock(), self._store.count)
-        if may_wait := self.pace.late_s < POSTPONED_SHARE * self._interval_s:
+        if may_wait := self.pace.seconds_behind_schedule < POSTPONED_SHARE * self._interval_s:
             self.pace.reset_rate_measurement()
         return may_wait
 
-    def _verify_next(self) -> None:
+    def _verify_next_replica(self) -> None:
         following = self._names[0]
         if isinstance(following, Record):
             name, position = following.name, replace(self._position, pack=following.pack, offset=following.offset)
@@ -172,7 +172,7 @@ class Scrub:
         return False
 
     def _next_pack_records_to_scrub(self) -> list[Record]:
-        return self._store.packs.records_after(self._position.pack, self._position.offset)
+        return self._store.packs.next_records_to_scrub(self._position.pack, self._position.offset)
 
     def _next_files_to_scrub(self) -> list[ChunkName]:
         for space in self._store.spaces() if self._store.count or self._store.is_loading else ():

@@ -23,9 +23,9 @@ class ScrubPace:
         self._wanted_per_s = max(1, replicas) / self._period_s
         self._due = min(self._due + (now - self._now) * self._wanted_per_s, replicas)
         self._now = now
-        self.record_verified(0)
+        self.record_verified_replicas(0)
 
-    def record_verified(self, count: int) -> None:
+    def record_verified_replicas(self, count: int) -> None:
         """Record that `count` replicas were verified."""
         self._due -= count
         self._verified_since += count
@@ -38,7 +38,7 @@ class ScrubPace:
         self._on_time_at, self._verified_since = self._now, 0
 
     @property
-    def late_s(self) -> float:
+    def seconds_behind_schedule(self) -> float:
         """How many seconds the scrub is behind schedule; negative if the next step is not due yet."""
         return self._due / self._wanted_per_s
 

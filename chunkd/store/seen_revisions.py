@@ -79,7 +79,7 @@ class SeenRevisions:
                 )
             return max(self._shard(name).upper_bound(name[1][:_PREFIX_BYTES]), self._at_start[name[0]])
 
-    def record_horizon(self, space: int, horizon: int) -> None:
+    def record_gc_horizon(self, space: int, horizon: int) -> None:
         """Record the garbage collection horizon, and if it has risen, drop the entries below the previous horizon. Any
         value is safe.
 
@@ -90,7 +90,7 @@ class SeenRevisions:
             if space in self._shards and horizon > (previous := self._horizons.get(space, 0)):
                 self._horizons[space] = horizon
                 for shard in self._shards[space].values():
-                    shard.drop_oldest(bisect_left(shard.revisions, previous))
+                    shard.drop_oldest_entries(bisect_left(shard.revisions, previous))
 
     def count(self) -> int:
         """Return the total number of entries in all shards."""
@@ -121,14 +121,14 @@ class RevisionShard:
         self.revisions.insert(index, seen)
         self.prefixes[index * _PREFIX_BYTES : index * _PREFIX_BYTES] = prefix
         if len(self.revisions) > ENTRIES_MAX:
-            self.drop_oldest(1)
+            self.drop_oldest_entries(1)
 
     def upper_bound(self, prefix: bytes) -> int:
         """Return an upper bound on all revisions that were recorded for a chunk id prefix."""
         index = self._index_of(prefix)
         return self.floor if index is None else max(self.floor, self.revisions[index])
 
-    def drop_oldest(self, count: int) -> None:
+    def drop_oldest_entries(self, count: int) -> None:
         """Drop the `count` entries with the lowest revisions, and raise `floor` to cover them."""
         if count:
             self.floor = max(self.floor, self.revisions[count - 1])

@@ -46,14 +46,14 @@ from chunkd.store.packs import Packs
 from chunkd.store.reader import FileChunk, OpenChunk, verify_replica
 from chunkd.store.seen_revisions import ChunkName, SeenRevisions
 from chunkd.store.trash import Trash
-from chunkd.store.undelete import find_deleted
+from chunkd.store.undelete import find_deleted_chunks
 from chunkd.store.writer import ChunkWriter, FileWriter, MemoryWriter, UnverifiedChunk, check_blocks, check_header
 from cluster.disk import DISK_FULL_ERRNOS, Disk, lock_folder
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.keep_marks import has_no_erase_marker
 from cluster.limits import CHUNK_BYTES, Limits, Timings
 from cluster.log import get_logger
-from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
+from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.twin_files import duplicate_file_paths
 from cluster.volumes import is_on_spinning_drive
 from cluster.waits import SyncTimes, TimedDisk
@@ -144,7 +144,7 @@ class Store:
         self.check_mount()
         try:
             if self.health.state == "ok":
-                self._empty_temp()
+                self._empty_temp_folder()
                 self._disk.sync_filesystem(self._layout.root)
         except OSError as error:  # without this sync, a previous process's writes could be mistaken for durable
             record_failure = self.health.classify_error if error.errno == errno.EROFS else self.health.mark_failed
@@ -158,11 +158,11 @@ class Store:
         self._try_repair_layout()
         self._spaces = set(layout.list_spaces(self._disk, self._layout))
         folder = PackFolder(self._disk, self._layout, self.capacity, self.health, self._table)
-        self.packs = Packs(folder, self.record_missing)
+        self.packs = Packs(folder, self.record_missing_chunk)
         self.compaction = Compaction(self.packs, timings.compacted_pack_s)
         self._loading.start()
 
-    def _empty_temp(self) -> None:
+    def _empty_temp_folder(self) -> None:
         try:
             layout.empty_folder(self._disk, self._layout.temp)
         except OSError as error:
@@ -201,7 +201,7 @@ class Store:
 
     def _resume_writes(self) -> None:
         if not self._reserved_bytes:  # skip while a running put still has a file in the temporary folder
-            self._empty_temp()
+            self._empty_temp_folder()
         self.packs.folder.resume_writes()
         self._try_repair_layout()
 
@@ -234,7 +234,7 @@ class Store:
         """Whether the chunks are still being listed, so that `count` is too low."""
         return self._loading.is_alive() or not self.packs.is_loaded
 
-    def wait_loaded(self, timeout_s: float | None = None) -> None:
+    def wait_until_chunks_listed(self, timeout_s: float | None = None) -> None:
         """Wait until the chunks are listed."""
         self._loading.join(timeout_s)
 
@@ -242,7 +242,7 @@ class Store:
         """Close the open pack, and unlock the disk. May be called more than once."""
         if self._lock >= 0:
             self._closing.set()
-            self.wait_loaded()
+            self.wait_until_chunks_listed()
             self.packs.close()
             self.capacity.save_used_bytes()
             self._format.close()
@@ -257,7 +257,7 @@ class Store:
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
-        if not self.packs.should_pack(length):
+        if not self.packs.should_pack_chunk(length):
             return self._begin_file(name, length, hashes, seen)
         check_header(name, length, hashes)
         self.health.check_writable()
@@ -267,7 +267,7 @@ class Store:
         check_header(name, length, hashes)
         self.health.check_writable()
         with self._locks.hold(name):
-            if self._renew_if_intact(name, seen):
+            if self._renew_chunk_if_intact(name, seen):
                 return None
         self._reserve_bytes(length)
         try:
@@ -294,22 +294,22 @@ class Store:
             for index, chunk in enumerate(chunks):
                 length = len(chunk.data) + len(chunk.tail)
                 try:
-                    if not chunk.tail and self.packs.should_pack(length):
-                        packed[index] = _verify_for_pack(chunk.name, chunk.data, chunk.hashes)
+                    if not chunk.tail and self.packs.should_pack_chunk(length):
+                        packed[index] = _verify_chunk_for_pack(chunk.name, chunk.data, chunk.hashes)
                     elif (writer := self._begin_file(chunk.name, length, chunk.hashes, seen)) is not None:
                         writers.append(writer)
                         writer.write_entire_chunk(chunk)
                         written[index] = writer
                 except TrilithError as error:
                     errors[index] = error
-            _finish_puts_with_shared_sync(self._put_packed, packed, seen, errors)
+            _finish_puts_with_shared_sync(self._put_chunks_in_pack, packed, seen, errors)
             _finish_puts_with_shared_sync(self._finish_file_puts, written, seen, errors)
         finally:
             for writer in writers:
                 self.discard_writer(writer)
         return errors
 
-    def _put_packed(self, chunks: Sequence[ChunkToPack], seen: int) -> None:
+    def _put_chunks_in_pack(self, chunks: Sequence[ChunkToPack], seen: int) -> None:
         self.health.check_writable()
         by_name = {chunk.name: chunk for chunk in chunks}
         with self._locks.hold(*by_name):
@@ -330,8 +330,8 @@ class Store:
         """Return whether a small chunk already has a valid replica. While the pack table is loading, an existing record
         is not found, so the chunk may get a second record."""
         verdict = self.packs.verify(name) if self.packs.is_loaded else "missing"
-        if verdict == "missing" and self._files.may_have(name):
-            return self._renew_if_intact(name, seen)
+        if verdict == "missing" and self._files.may_have_chunk_file(name):
+            return self._renew_chunk_if_intact(name, seen)
         return verdict == "good"
 
     def finish_put(self, writer: ChunkWriter, seen: int) -> None:
@@ -355,7 +355,7 @@ class Store:
             for name in by_name:
                 self.seen.record(name, seen)
                 self._clear_missing_and_quarantined(name)
-                self._record_opened(name)
+                self._record_recently_opened_chunk(name)
 
     def discard_writer(self, writer: ChunkWriter) -> None:
         """Clean up after a put: release its reserved space, and remove its temporary file unless it was published."""
@@ -373,9 +373,9 @@ class Store:
             with self._guard:
                 self._hidden.update(writers)
             for name, writer in writers.items():
-                with self._files.tracking_change(name, exists=True):
+                with self._files.tracking_chunk_file_change(name, exists=True):
                     self.capacity.rename(writer.path, paths[name], is_new=True)
-                writer.mark_moved()
+                writer.mark_temp_file_moved()
             for folder in dict.fromkeys(map(self._layout.folder_of, writers)):
                 self._syncs.sync(folder)
         except OSError as error:
@@ -385,7 +385,7 @@ class Store:
                     self._make_chunk_visible(name)
                 else:
                     # If the erase fails, the chunk still stays hidden.
-                    with suppress(OSError), self._files.tracking_change(name, exists=False):
+                    with suppress(OSError), self._files.tracking_chunk_file_change(name, exists=False):
                         self.capacity.erase(paths[name])
             raise self.health.classify_error(error, f"publishing chunk {next(iter(writers))[1].hex()}") from error
         with self._guard:
@@ -395,7 +395,7 @@ class Store:
         with self._guard:
             self._hidden.discard(name)
 
-    def _renew_if_intact(self, name: ChunkName, seen: int) -> bool:
+    def _renew_chunk_if_intact(self, name: ChunkName, seen: int) -> bool:
         """Verify an existing chunk file, and acknowledge it at revision `seen` if it is intact. Return False if it is
         missing or corrupt; a corrupt file is quarantined."""
         path = self._layout.chunk_path(name)
@@ -443,7 +443,7 @@ class Store:
             if reserve():
                 return
             if not self._is_deletion_suspended():
-                self._trash.erase_until(enough)
+                self._trash.erase_oldest_until_enough(enough)
                 end = time.monotonic() + COMPACT_FOR_PUT_S
                 while not enough() and time.monotonic() < end and self.compaction.step(is_low=True):
                     pass
@@ -469,7 +469,7 @@ class Store:
 
         Raises Refused (NoSuchChunk), Corrupt (BadHeader, ReadFailed), or Unavailable (Loading, Overloaded).
         """
-        open_packed = self.packs.open if self.packs.is_loaded else self.packs.open_while_loading
+        open_packed = self.packs.open if self.packs.is_loaded else self.packs.open_chunk_while_table_loads
         chunk = (
             (None if name in self._table.corrupt else open_packed(name))
             or self._open_file(name, self._layout.chunk_path(name))
@@ -495,7 +495,7 @@ class Store:
             self._disk.close(fd)
             raise
         if remember:
-            self._record_opened(name)
+            self._record_recently_opened_chunk(name)
         return chunk
 
     def open_nowait(self, name: ChunkName) -> OpenChunk | None:
@@ -520,7 +520,7 @@ class Store:
             self._disk.close(fd)
             return None
 
-    def _record_opened(self, name: ChunkName) -> None:
+    def _record_recently_opened_chunk(self, name: ChunkName) -> None:
         with self._guard:
             self._opened[name] = None
             self._opened.move_to_end(name)
@@ -536,7 +536,7 @@ class Store:
         was_loaded = self.packs.is_loaded
         there = set(compress(names, self.packs.has_records(names))) if was_loaded else set()
         others = [name for name in names if name not in there]
-        there.update(name for name in compress(others, self._files.has_files(others)) if name not in self._hidden)
+        there.update(name for name in compress(others, self._files.has_chunk_files(others)) if name not in self._hidden)
         if not was_loaded and not there.issuperset(names):
             there.update(compress(names, self.packs.has_records(names)))
         found = [name in there for name in names]
@@ -613,9 +613,9 @@ class Store:
         # Checked again, because a failed write of the packs' logs may just have marked the disk as failed.
         self.health.check_writable()
         for name in names:
-            if name not in packed or self._files.may_have(name):
+            if name not in packed or self._files.may_have_chunk_file(name):
                 # The file may already be gone.
-                with self._files.tracking_change(name, exists=False), suppress(FileNotFoundError):
+                with self._files.tracking_chunk_file_change(name, exists=False), suppress(FileNotFoundError):
                     self._trash.move_to_trash(name, erase=erase)
             self._clear_missing_and_quarantined(name)
 
@@ -624,7 +624,7 @@ class Store:
         Raises the same errors as `put`."""
         self.health.check_writable()
         lacking = set(names).difference(compress(names, self.has_chunks(names)))
-        for chunk in find_deleted(self._disk, self._layout, lacking):
+        for chunk in find_deleted_chunks(self._disk, self._layout, lacking):
             # `seen` is 0 because no commit relies on this acknowledgement.
             self.put(chunk.name, chunk.data, chunk.hashes, 0)
         return self.has_chunks(names)
@@ -666,12 +666,12 @@ class Store:
     def _quarantine(self, name: ChunkName) -> None:
         try:
             self._repair_layout()
-            with self._files.tracking_change(name, exists=False):
+            with self._files.tracking_chunk_file_change(name, exists=False):
                 self.capacity.rename(self._layout.chunk_path(name), self._layout.quarantine_path(name))
         except (OSError, Unavailable) as error:
             with self._guard:
                 self._hidden.add(name)
-            self.record_missing(name)
+            self.record_missing_chunk(name)
             if isinstance(error, Unavailable):
                 raise
             raise self.health.classify_error(error, f"moving chunk {name[1].hex()} to quarantine") from error
@@ -700,7 +700,9 @@ class Store:
         with self.health.classifying_errors("emptying the trash"):
             if self._trash.is_empty() or self._is_deletion_suspended():
                 return 0
-            return self._trash.erase_expired() + self._trash.erase_until(lambda: not self.is_low_on_space())
+            return self._trash.erase_expired_files() + self._trash.erase_oldest_until_enough(
+                lambda: not self.is_low_on_space()
+            )
 
     def run_maintenance(self) -> None:
         """Detect changed packs, and save the pack table and the used bytes, which speed up the next start. Raises
@@ -723,7 +725,7 @@ class Store:
 
     def is_low_on_space(self) -> bool:
         """Return whether free space is so low that deleted chunks are not kept in the trash. Raises OSError."""
-        return self._limits.is_nearly_full(*self.capacity.total_and_free_bytes())
+        return self._limits.is_disk_nearly_full(*self.capacity.total_and_free_bytes())
 
     def is_nearly_full(self) -> bool:
         """Return whether the disk needs its garbage deleted soon, because space is low and the trash is already
@@ -734,7 +736,7 @@ class Store:
             self.health.classify_error(error, "reading free space")
             return False
 
-    def record_missing(self, name: ChunkName) -> None:
+    def record_missing_chunk(self, name: ChunkName) -> None:
         """Record that a reader did not find a chunk on this disk."""
         with self._guard:
             if len(self._missing) < MISSING_MAX:
@@ -771,7 +773,7 @@ class Store:
         """The number of chunks on the disk, in all spaces."""
         return len(self._files) + self._table.count
 
-    def is_gone(self) -> bool:
+    def is_disk_gone(self) -> bool:
         """Return whether the disk has disappeared from its folder: it was unmounted by force, emptied or hidden by
         another mount, or its file system has shut down."""
         if not self._format.have_changed():
@@ -794,9 +796,9 @@ class Store:
         Blocks while the drive is frozen. Reads from the drive only if that cannot wake it from standby.
         """
         with suppress(OSError):  # `check_mount` detects and reports these errors
-            probe_for_writes(self._layout.format)
+            check_file_system_writable(self._layout.format)
         try:
-            probe_by_reading(duplicate_file_paths(self._layout.format) if self._is_solid_state else ())
+            check_drive_readable(duplicate_file_paths(self._layout.format) if self._is_solid_state else ())
         except OSError as error:
             self.health.classify_error(error, f"reading {self._layout.root}")
 
@@ -819,7 +821,7 @@ class Store:
             self.health.classify_error(error, "reading free space")
             total, free, full = 0, 0, False
         if self.health.state == "ok" and full:
-            return "full", self.capacity.describe_full(free, reserve), total, free
+            return "full", self.capacity.describe_why_disk_is_full(free, reserve), total, free
         return self.health.state, self.health.reason, total, free
 
 
@@ -836,7 +838,7 @@ def _finish_puts_with_shared_sync[T](
             errors[index] = error
 
 
-def _verify_for_pack(name: ChunkName, data: memoryview, hashes: bytes) -> ChunkToPack:
+def _verify_chunk_for_pack(name: ChunkName, data: memoryview, hashes: bytes) -> ChunkToPack:
     """Verify a chunk's bytes and hash list, and return it ready for a pack. Raises Refused (ChunkMismatch) if they do
     not match its id."""
     check_header(name, len(data), hashes)

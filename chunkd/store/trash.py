@@ -60,7 +60,7 @@ class Trash:
                 if not self._disk.exists(source):
                     raise  # if the source exists, another thread just removed the folder, so retry
 
-    def erase_expired(self) -> int:
+    def erase_expired_files(self) -> int:
         """Erase the files that were deleted more than `trash_s` ago, and return how many were erased."""
         return self._erase_hours_while(lambda hour: is_expired(hour, self._trash_s, self._wall()))
 
@@ -68,7 +68,7 @@ class Trash:
         """Return whether the trash is empty."""
         return not self._list_hours()
 
-    def erase_until(self, enough: Callable[[], bool]) -> int:
+    def erase_oldest_until_enough(self, enough: Callable[[], bool]) -> int:
         """Erase the trash hour by hour, oldest first, until `enough` returns True. Return how many files were
         erased."""
         return self._erase_hours_while(lambda _: not enough())

@@ -10,7 +10,7 @@ from os import stat_result
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, compute_id_and_hashes
 from chunkd.store.layout import Layout, list_folder, trash_or_quarantine_file_name
-from chunkd.store.pack_format import PackId, records_in_deletion_log, verified_content
+from chunkd.store.pack_format import PackId, records_in_deletion_log, verified_record_content
 from chunkd.store.pack_reader import PackFile, pack_ids
 from chunkd.store.pack_writer import ChunkToPack
 from chunkd.store.seen_revisions import ChunkName
@@ -23,7 +23,7 @@ LOG_BYTES_MAX = 256 * MIB
 million deletions in a few seconds."""
 
 
-def find_deleted(disk: Disk, layout: Layout, names: Set[ChunkName]) -> Iterator[ChunkToPack]:
+def find_deleted_chunks(disk: Disk, layout: Layout, names: Set[ChunkName]) -> Iterator[ChunkToPack]:
     """Yield each of the named chunks that is still intact in the trash or in a deleted pack record. A chunk may be
     yielded twice. Raises OSError."""
     for hour in list_folder(disk, layout, layout.trash):
@@ -36,7 +36,7 @@ def find_deleted(disk: Disk, layout: Layout, names: Set[ChunkName]) -> Iterator[
         with suppress(OSError):  # compaction may have removed the pack in the meantime
             for record in records_in_deletion_log(pack, layout.pack_path(pack, ".log").read_bytes(), names):
                 with PackFile(disk, layout.pack_path(pack)) as file:
-                    if content := verified_content(record, file.read(record.offset, record.size)):
+                    if content := verified_record_content(record, file.read(record.offset, record.size)):
                         yield ChunkToPack(record.name, *content)
 
 

@@ -95,7 +95,7 @@ class FileWriter:
         check_blocks(self.name, data, self._hashes, first_block)
         try:
             if self.cached or not self._write_direct(data):
-                self._write_cached(data)
+                self._write_through_page_cache(data)
         except OSError as error:
             raise self._health.classify_error(error, f"writing chunk {self.name[1].hex()}") from error
         self._written = end
@@ -111,7 +111,7 @@ class FileWriter:
             self.write(memoryview(chunk.tail))
         self._disk.start_writeback(self._fd, 0, DATA_OFFSET + self.length)
 
-    def _write_cached(self, data: memoryview) -> None:
+    def _write_through_page_cache(self, data: memoryview) -> None:
         if self._written == 0:
             write_all(self._disk, self._fd, [encode_header(self.length, self._hashes), data], 0)
         else:
@@ -127,7 +127,7 @@ class FileWriter:
         if self._written == 0:
             write_all(disk, fd, encode_header(self.length, self._hashes), 0)
         try:
-            disk.bypass_cache(fd, True)
+            disk.set_direct_io(fd, True)
             write_all(disk, fd, data[:aligned_bytes], offset)
         except OSError as error:
             if error.errno != errno.EINVAL:
@@ -135,7 +135,7 @@ class FileWriter:
             self.cached = True
             return False
         finally:
-            disk.bypass_cache(fd, False)
+            disk.set_direct_io(fd, False)
         write_all(disk, fd, data[aligned_bytes:], offset + aligned_bytes)
         return True
 
@@ -148,7 +148,7 @@ class FileWriter:
             raise self._health.classify_error(error, f"syncing the file of chunk {self.name[1].hex()}") from error
         self._close()
 
-    def mark_moved(self) -> None:
+    def mark_temp_file_moved(self) -> None:
         """Record that the temporary file was renamed or removed, so that `discard` has nothing to delete."""
         self.open = False
 

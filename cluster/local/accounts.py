@@ -24,6 +24,6 @@ def user_name(uid: int) -> str:
     return account.pw_name if (account := passwd_entry(uid)) else str(uid)
 
 
-def started_as_root() -> bool:
+def was_command_started_as_root() -> bool:
     """Return whether root started this command and it switched to another user, so it can regain root's permissions."""
     return os.getresuid()[2] == 0 != os.geteuid()

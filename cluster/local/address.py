@@ -13,9 +13,15 @@ from urllib.parse import urlsplit
 
 from cluster.config import ChunkdConfig, Config, MemberConfig, parse_address
 from cluster.local.hints import trilith_executable
-from cluster.local.hosts import AddressChange, is_this_host, may_use_tcp, moved_member_address, required_host_of_node
+from cluster.local.hosts import (
+    AddressChange,
+    is_this_host,
+    moved_member_address,
+    node_may_use_tcp,
+    required_host_of_node,
+)
 from cluster.local.sections import Document, edit_config
-from cluster.ports import is_loopback, own_addresses, resolve_listen_address, routable_host_of, with_host
+from cluster.ports import is_loopback, own_ipv4_addresses, replace_listen_host, resolve_listen_address, routable_host_of
 
 ADDRESS_CHANGE_PENDING_MESSAGE = (
     "the address change completes when this host reaches a majority of the members; "
@@ -40,7 +46,7 @@ def find_local_address_and_nodes(config: Config) -> tuple[str, list[Server]]:
     hosts: dict[str, list[Server]] = {}
     nodes: list[Server] = [*config.member, *config.chunkd]
     for node in nodes:
-        host = may_use_tcp(config, node) and routable_host_of(
+        host = node_may_use_tcp(config, node) and routable_host_of(
             parse_address(local_node_address(config, node), config.base)
         )
         if host and config.path(f"{config.identity.tls}/{node.name}.key").exists():
@@ -79,7 +85,7 @@ def guess_new_address(lost: str) -> str:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(socket_address)  # a UDP connect only selects a route, and sends nothing
             return str(probe.getsockname()[0])
-    found = set(own_addresses())
+    found = set(own_ipv4_addresses())
     return host if len(found) == 1 and not is_loopback(host := found.pop()) else "NEW_ADDRESS"
 
 
@@ -98,7 +104,7 @@ def url_with_new_address(url: str, change: AddressChange) -> str:
     parts = urlsplit(url)
     if parts.hostname not in change.leaving:
         return url
-    netloc = with_host(f"{parts.netloc}{'' if parts.port else ':0'}", change.address)
+    netloc = replace_listen_host(f"{parts.netloc}{'' if parts.port else ':0'}", change.address)
     return parts._replace(netloc=netloc.removesuffix(":0")).geturl()
 
 

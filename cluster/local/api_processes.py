@@ -8,7 +8,7 @@ from itertools import count, islice
 from cluster import machine
 from cluster.config import Config, role_of
 from cluster.errors import Refused, TrilithError
-from cluster.identity import make_node_certificate, uses_tcp
+from cluster.identity import any_node_uses_tcp, make_node_certificate
 from cluster.limits import GIB
 from cluster.local.hosts import is_reachable_by_other_hosts, local_nodes_only
 from cluster.local.sections import Document, edit_config
@@ -28,7 +28,7 @@ This is a file and not a configuration key, because earlier releases would refus
 """
 
 
-def default_api_count() -> int:
+def default_api_process_count() -> int:
     """Return the default number of API processes: one for every two cores, as far as the memory allows.
 
     An API process uses at most one core, and the other processes together need the same amount again.
@@ -48,24 +48,24 @@ def record_automatic_api_count(config: Config, number: int | None) -> None:
             file.write_text(f"{number}\n")
 
 
-def adjust_api_count(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
+def adjust_api_process_count(config: Config, given: int | None, *, follows_load: bool = False) -> Config:
     """Adjust the number of this host's API processes before a start, and return the configuration.
 
     Uses the `given` number, or else the default for the current machine. A number that was given earlier is kept, and
     so are edited sections. With `follows_load`, a single-host cluster defaults to 1, because it starts extra processes
-    on demand. See `set_api_count` for errors.
+    on demand. See `set_api_process_count` for errors.
     """
     if given is not None:
-        config = set_api_count(config, given)
+        config = set_api_process_count(config, given)
         record_automatic_api_count(config, None)
         return config
     # Keep the number of API processes if it is fixed, or if the files are not writable.
     with suppress(OSError, ValueError, TrilithError):
         recorded = int((config.display_path(config.run) / AUTOMATIC_FILE).read_text())
-        wanted = 1 if follows_load and not is_reachable_by_other_hosts(config) else default_api_count()
+        wanted = 1 if follows_load and not is_reachable_by_other_hosts(config) else default_api_process_count()
         own = local_nodes_only(config).api if recorded != wanted else ()
         if len(own) == recorded and len({replace(api, name="") for api in own}) == 1:
-            config = set_api_count(config, wanted)
+            config = set_api_process_count(config, wanted)
             record_automatic_api_count(config, wanted)
     return config
 
@@ -75,7 +75,7 @@ def additional_api_names(first: str) -> Iterator[str]:
     return (f"{first}-{number}" for number in count(2))
 
 
-def set_api_count(config: Config, wanted: int) -> Config:
+def set_api_process_count(config: Config, wanted: int) -> Config:
     """Add or remove `[[api]]` sections until this host has `wanted` API processes. The host must be stopped.
 
     The host's first process registers the new keys. Raises Refused with ShapeFixed if there is no section to copy,
@@ -92,7 +92,7 @@ def set_api_count(config: Config, wanted: int) -> Config:
     added = [
         *islice((name for name in additional_api_names(own[0].name) if name not in taken), max(0, wanted - len(own)))
     ]
-    for name in added if uses_tcp(config) else ():
+    for name in added if any_node_uses_tcp(config) else ():
         make_node_certificate(config.path(config.identity.tls), name, role_of(own[0]))
 
     def change(document: Document) -> None:

@@ -52,15 +52,21 @@ from cluster.local.hints import recover_command
 from cluster.local.hosts import is_this_host
 from cluster.local.public import CERTIFICATE, KEY, PublicAccess, has_own_client_facing_ca, install_or_issue_certificate
 from cluster.local.restored import RESTORED_FILE, SET_ASIDE_PREFIX, RestoreRecord, write_restore_record
-from cluster.local.role_logs import reason_in_last_line
+from cluster.local.role_logs import reason_in_last_log_line
 from cluster.local.settings import SHARED_SETTINGS
 from cluster.local.setup import HostConfigBackup, Secrets, is_inside_cluster_folder
 from cluster.local.supervisor import RUN_NAME, role_command
-from cluster.local.weights import FIRST_WEIGHT, drive_bytes, weight_for_size
+from cluster.local.weights import FIRST_WEIGHT, file_system_size_bytes, placement_weight_for_size
 from cluster.machine import available_cores_rounded_up, memory_bytes
-from cluster.ports import free_loopback_ports, free_node_ports, join_listen, refuse_insecure_listen, wildcard_address
+from cluster.ports import (
+    format_listen_address,
+    free_loopback_ports,
+    free_node_ports,
+    refuse_insecure_listen,
+    wildcard_address,
+)
 from cluster.process import make_parent_death_hook
-from cluster.twin_files import FORMAT_NAME, disks_below, duplicate_file_paths, has_format_file
+from cluster.twin_files import FORMAT_NAME, duplicate_file_paths, find_disks_in_subfolders, has_format_file
 
 STEWARD_NAME = "steward-1"
 """The name of the only steward of a new cluster."""
@@ -217,7 +223,7 @@ def _refuse_leftover_data(directory: Path, shape: ClusterOptions, origin: Restor
     used = [disk for disk in shape.disks if has_format_file(disk)]
     command = recover_command(str(directory), used, shape.member_dir)
     members = (member_folder(shape.member_dir, f"meta-{n + 1}", n) for n in range(shape.members))
-    others = [*disks_below(directory), *directory.glob(f"{SET_ASIDE_PREFIX}-*")] if not origin else []
+    others = [*find_disks_in_subfolders(directory), *directory.glob(f"{SET_ASIDE_PREFIX}-*")] if not origin else []
     inner = (name for name in _node_folders(shape, origin) if not _is_empty_disk(directory / name, shape))
     for name in (*inner, *members, *map(str, others)):
         if (directory / name).exists() and not (shape.member_dir and os.path.ismount(directory / name)):
@@ -298,7 +304,7 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
     # A loopback public URL refers to this host's object port. That port then serves TLS, and no other port opens.
     loopback = shape.public.loopback if shape.public else ""
     listen = loopback if loopback and shape.listen == ClusterOptions.listen else shape.listen
-    sizes = [drive_bytes(directory / folder) for folder in shape.disks or chunkds]
+    sizes = [file_system_size_bytes(directory / folder) for folder in shape.disks or chunkds]
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
@@ -321,15 +327,15 @@ def _build_config(directory: Path, shape: ClusterOptions, origin: RestoreSource 
                 listen=listens[name],
                 directory=shape.disks[number - 1] if shape.disks else name,
                 zone=shape.address or name.replace("chunk-", "zone-"),
-                weight=weight_for_size(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
+                weight=placement_weight_for_size(sizes[number - 1], [(FIRST_WEIGHT, sizes[0])]),
             )
             for number, name in enumerate(chunkds, 1)
         ),
         api=tuple(
             ApiConfig(
                 name=f"api-{n}",
-                object_listen=join_listen(listen, shape.port),
-                operator_listen=join_listen(shape.admin_listen, shape.admin_port),
+                object_listen=format_listen_address(listen, shape.port),
+                operator_listen=format_listen_address(shape.admin_listen, shape.admin_port),
                 insecure_listen=shape.insecure_listen,
                 tls_cert=f"{Identity().tls}/{CERTIFICATE}" if loopback else "",
                 tls_key=f"{Identity().tls}/{KEY}" if loopback else "",
@@ -348,7 +354,7 @@ def _with_restored_settings(config: Config, shape: ClusterOptions, origin: Resto
     """Return `config` with the settings of the cluster being restored. The new cluster's options take precedence."""
     if origin is None or origin.setup is None:
         return config
-    old, change = origin.secrets.apply_to(origin.setup.config), msgspec.structs.replace
+    old, change = origin.secrets.apply_to_config(origin.setup.config), msgspec.structs.replace
     settings = {name: getattr(old, name) for name in (*SHARED_SETTINGS, "takeover")}
     if not shape.address and shape.chunkds + len(origin.restored.disks) < old.copies:
         settings["copies"] = config.copies
@@ -414,7 +420,7 @@ def _create_keys(config: Config, shape: ClusterOptions, origin: RestoreSource | 
     if shape.public is not None:
         install_or_issue_certificate(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
     if not credentials.exists():
-        identity.make_credentials(credentials)
+        identity.make_root_key_file(credentials)
     if not cluster_key.exists():
         identity.make_cluster_key(cluster_key)
     if shape.transport == "tcp":
@@ -451,4 +457,4 @@ def _prepare_node_folders(draft: Path, config: Config, origin: RestoreSource | N
             for name, process in started:
                 output, _ = process.communicate()
                 if process.returncode != 0:
-                    raise Refused("PrepareFailed", f"{name} could not be prepared: {reason_in_last_line(output)}")
+                    raise Refused("PrepareFailed", f"{name} could not be prepared: {reason_in_last_log_line(output)}")

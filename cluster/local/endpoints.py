@@ -14,7 +14,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import start_command
 from cluster.local.waiting import describe_autojoin_wait
-from cluster.work_folder import folder_identity, is_supervised, work_folder_if_running
+from cluster.work_folder import folder_identity, has_running_supervisor, work_folder_if_running
 
 ENDPOINTS_FILE = "endpoints.json"
 
@@ -58,7 +58,7 @@ def is_copied_folder(directory: Path) -> bool:
     """
     with suppress(OSError, ValueError, msgspec.DecodeError):
         values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
-        return values.get("folder") != folder_identity(directory) and not is_supervised(directory)
+        return values.get("folder") != folder_identity(directory) and not has_running_supervisor(directory)
     return False
 
 

@@ -8,7 +8,7 @@ import trio
 
 from cluster.exit_codes import RoleExit
 from cluster.process import ExternalProcess, open_pidfd
-from cluster.tasks import split_into_waits
+from cluster.tasks import split_timeout_into_short_waits
 
 _EXIT_POLL_S = 0.01  # polling interval while waiting for a stopped process to exit
 _POLL_S = 0.5  # polling interval when no pidfd can be opened
@@ -17,7 +17,7 @@ type ExitStatus = int | OSError
 """The outcome of a process: its exit code (negative for a signal), or the error that prevented its start."""
 
 
-def describe_exit(status: ExitStatus) -> str:
+def describe_process_exit(status: ExitStatus) -> str:
     """Describe how a process exited, for use in messages."""
     match status:
         case OSError():
@@ -56,9 +56,9 @@ async def wait_for_exit(process: subprocess.Popen[bytes]) -> int:
             os.close(handle)
 
 
-async def exits_within(process: ExternalProcess, timeout_s: float) -> bool:
+async def wait_for_external_process_exit(process: ExternalProcess, timeout_s: float) -> bool:
     """Wait for a process that is not a child of this one to exit. Returns False if the timeout expires first."""
-    for wait_s in split_into_waits(timeout_s, _EXIT_POLL_S):  # polls, because old kernels have no pidfd
+    for wait_s in split_timeout_into_short_waits(timeout_s, _EXIT_POLL_S):  # polls, because old kernels have no pidfd
         if process.has_exited():
             break
         await trio.sleep(wait_s)

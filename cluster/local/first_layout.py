@@ -13,7 +13,7 @@ LAYOUTS = {True: "server", False: "up"}
 """The content of `layout.first`, keyed by whether `trilith server` created the cluster."""
 
 
-def was_created_as_server(config: Config) -> bool:
+def was_created_by_server_command(config: Config) -> bool:
     """Return whether `trilith server` created this cluster or runs this host.
 
     A folder of release 0.3 or earlier lacks `layout.first` until its next start. The `like_minio` setting then decides,
@@ -29,9 +29,9 @@ def was_created_as_server(config: Config) -> bool:
 
 def record_creating_command(config: Config) -> None:
     """Write `layout.first`, which records whether `trilith server` created the cluster, unless it exists. Later setting
-    changes then cannot alter the result of `was_created_as_server`.
+    changes then cannot alter the result of `was_created_by_server_command`.
 
     Raises OSError if the drive is full or read-only.
     """
     if not config.is_server and not (file := config.host_file(FIRST_LAYOUT_FILE)).exists():
-        write_file(file, LAYOUTS[was_created_as_server(config)].encode())
+        write_file(file, LAYOUTS[was_created_by_server_command(config)].encode())

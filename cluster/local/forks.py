@@ -17,7 +17,7 @@ from typing import NoReturn
 from cluster.config import CHUNK_DAEMON, MEMBER, STEWARD
 from cluster.exit_codes import RoleExit
 from cluster.installed import record_package_install_times
-from cluster.process import READY_VARIABLE, make_parent_death_hook, release_memory
+from cluster.process import READY_VARIABLE, make_parent_death_hook, release_freed_memory
 
 _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 """The roles whose modules are imported before forking.
@@ -42,7 +42,7 @@ def preload_modules_for_fork() -> bool:
         return False
     record_package_install_times()
     _grow_intern_table()
-    release_memory()
+    release_freed_memory()
     return True
 
 
@@ -52,7 +52,8 @@ def make_in_fork_node_runner(
     """Return a `preexec_fn` that runs a `role_command` directly in the forked child, without an exec.
 
     As with `make_parent_death_hook`, the child is terminated when this thread exits. `ready` is the pipe for
-    `notify_ready`. The child also inherits the `kept` descriptors, and `variables` are added to its environment.
+    `notify_supervisor_ready`. The child also inherits the `kept` descriptors, and `variables` are added to its
+    environment.
     """
     tie = make_parent_death_hook()
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from cluster.host_files import is_server_folder
-from cluster.work_folder import INNER_NAME, persistent_folder_of
+from cluster.work_folder import INNER_NAME, persistent_cluster_folder
 
 
 def trilith_executable() -> str:
@@ -25,18 +25,19 @@ def start_command(folder: Path) -> str:
 
 def replace_disk_command(node: str, folder: str) -> str:
     """Return the command that puts a chunk daemon's replacement disk into use."""
-    return f"`{trilith_executable()} disk replace {node} --dir {shlex.quote(persistent_folder_of(folder))}`"
+    return f"`{trilith_executable()} disk replace {node} --dir {shlex.quote(persistent_cluster_folder(folder))}`"
 
 
 def stop_process_command(node: str, folder: str) -> str:
     """Return the command that stops a process of this host."""
-    return f"`{trilith_executable()} process stop {node} --dir {shlex.quote(persistent_folder_of(folder))}`"
+    return f"`{trilith_executable()} process stop {node} --dir {shlex.quote(persistent_cluster_folder(folder))}`"
 
 
 def replace_host_command(host: str, folder: str) -> str:
     """Return the command that invites a new host to replace a lost host."""
     return (
-        f"`{trilith_executable()} host replace {shlex.quote(host)} --dir {shlex.quote(persistent_folder_of(folder))}`"
+        f"`{trilith_executable()} host replace {shlex.quote(host)} --dir "
+        f"{shlex.quote(persistent_cluster_folder(folder))}`"
     )
 
 
@@ -44,23 +45,23 @@ def set_zone_command(node: str, zone: str, folder: str) -> str:
     """Return the command that moves a disk to another zone."""
     return (
         f"`{trilith_executable()} disk set {node} --zone {shlex.quote(zone)} --dir "
-        f"{shlex.quote(persistent_folder_of(folder))}`"
+        f"{shlex.quote(persistent_cluster_folder(folder))}`"
     )
 
 
-def check_command(folder: str, *options: str) -> str:
+def consistency_check_command(folder: str, *options: str) -> str:
     """Return the `trilith check` command, which checks objects, replicas and disks for consistency."""
-    return f"`{' '.join((trilith_executable(), 'check', shlex.quote(persistent_folder_of(folder)), *options))}`"
+    return f"`{' '.join((trilith_executable(), 'check', shlex.quote(persistent_cluster_folder(folder)), *options))}`"
 
 
 def status_command(folder: str) -> str:
     """Return the command that shows the status of the cluster."""
-    return f"`{trilith_executable()} status {shlex.quote(persistent_folder_of(folder))}`"
+    return f"`{trilith_executable()} status {shlex.quote(persistent_cluster_folder(folder))}`"
 
 
-def repair_command(folder: str) -> str:
+def replica_repair_command(folder: str) -> str:
     """Return the command that recreates missing replicas."""
-    return check_command(folder, "--repair")
+    return consistency_check_command(folder, "--repair")
 
 
 def recover_command(
@@ -69,7 +70,7 @@ def recover_command(
     """Return the command that recovers a cluster from its surviving drives."""
     arguments = [word for disk in disks for word in ("--disk", disk)]
     arguments += [word for one in member_dirs for word in ("--member-dir", one)]
-    return f"`{trilith_executable()} recover {shlex.join((persistent_folder_of(folder), *arguments, *options))}`"
+    return f"`{trilith_executable()} recover {shlex.join((persistent_cluster_folder(folder), *arguments, *options))}`"
 
 
 def other_cluster_advice(host: str) -> str:

@@ -28,7 +28,7 @@ from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
 from cluster.local.endpoints import is_copied_folder
 from cluster.name_resolution import resolve_host
-from cluster.ports import is_address_in_use, routable_host_of, with_host
+from cluster.ports import is_address_in_use, replace_listen_host, routable_host_of
 
 _LOCATION_FILE = "run/location"
 
@@ -61,7 +61,7 @@ class AddressChange(msgspec.Struct, frozen=True):
         """Replace a previous address in `tcp:HOST:PORT` or `HOST:PORT` with the new one. Other text is unchanged."""
         listen = location.removeprefix("tcp:")
         is_previous = listen.rpartition(":")[0].strip("[]") in self.former
-        return location.removesuffix(listen) + with_host(listen, self.address) if is_previous else location
+        return location.removesuffix(listen) + replace_listen_host(listen, self.address) if is_previous else location
 
 
 def read_address_change(config: Config) -> AddressChange | None:
@@ -103,7 +103,7 @@ def local_nodes_only(config: Config) -> Config:
     )
 
 
-def record_folder_location(config: Config) -> None:
+def record_cluster_folder_path(config: Config) -> None:
     """Record the cluster folder's own path in that folder, so that a copy of the folder can find its original."""
     with contextlib.suppress(OSError):
         Path(config.base, _LOCATION_FILE).write_bytes(os.fsencode(os.path.realpath(config.base)))
@@ -180,12 +180,12 @@ def required_host_of_node(config: Config, node: MemberConfig | ChunkdConfig) -> 
     """Return the name or address that a host must have to run the node, or None for a node on a Unix socket."""
     if node.host != _ANYWHERE:
         return node.host
-    moved = moved_member_address(config, node) if may_use_tcp(config, node) else ""
+    moved = moved_member_address(config, node) if node_may_use_tcp(config, node) else ""
     dialled = parse_address(moved or node.dial or node.listen, config.base)
     return None if isinstance(dialled, UnixAddress) else dialled.host
 
 
-def may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
+def node_may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
     """Return False if the cluster has only Unix sockets. Callers can then avoid reading a drive that may be spun
     down."""
     return node.listen.startswith("tcp:") or os.path.exists(config.unresolved_path(config.identity.tls) / "ca.pem")

@@ -19,8 +19,8 @@ from cluster.disk import write_file
 from cluster.errors import Refused, Unavailable
 from cluster.host_files import RETIRED_FILE
 from cluster.identity import file_version, read_credentials, write_credentials
-from cluster.local.sections import locked_for_change
-from cluster.local.supervisor import wait_until_saved_to_drives
+from cluster.local.sections import lock_file_for_change
+from cluster.local.supervisor import wait_until_host_files_saved
 from cluster.process import process_start_time, read_pid
 
 OVERLAP_S = 2 * 3600
@@ -106,7 +106,7 @@ def wait_until_keys_loaded(config: Config) -> None:
     Raises Unavailable (NotStored) if the files do not reach the drives, and Unavailable (KeysNotLoaded) if a process
     does not load them in time.
     """
-    wait_until_saved_to_drives(Path(config.base))
+    wait_until_host_files_saved(Path(config.base))
     deadline = time.monotonic() + LOAD_S
     while late := apis_with_outdated_keys(config):
         if time.monotonic() > deadline:
@@ -122,13 +122,15 @@ def apis_with_outdated_keys(config: Config) -> list[str]:
     """Return the names of this host's API processes that have not loaded the current key files yet."""
     current = key_file_versions(config)
     extras = [file.stem for file in config.path(config.run).glob(f"*{EXTRA_MARK}*.keys")]
-    late = {name.partition(EXTRA_MARK)[0] for name in extras if not _has_loaded_versions(config, name, current)}
+    late = {name.partition(EXTRA_MARK)[0] for name in extras if not _has_api_loaded_key_versions(config, name, current)}
     return [
-        node.name for node in config.api if node.name in late or not _has_loaded_versions(config, node.name, current)
+        node.name
+        for node in config.api
+        if node.name in late or not _has_api_loaded_key_versions(config, node.name, current)
     ]
 
 
-def _has_loaded_versions(config: Config, name: str, wanted: Versions) -> bool:
+def _has_api_loaded_key_versions(config: Config, name: str, wanted: Versions) -> bool:
     """Return whether an API process uses the `wanted` key file versions. Also True if it is not running on this
     host."""
     pid = read_pid(config.path(config.run) / f"{name}.pid")
@@ -155,7 +157,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
     Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
     """
     file, accepted = config.path(config.identity.credentials), accepted_secrets_file(config)
-    with locked_for_change(file.with_name(f"{file.name}.lock")):
+    with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         current, now = read_credentials(file), int(time.time())
         others = {one.secret_key: one for one in read_accepted_secrets(config, now)}
         others |= {one: AcceptedSecret(one, now + OVERLAP_S) for one in (current.secret_key, secret)}
@@ -165,7 +167,7 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
         spread()
         if config.is_server:  # record the replaced secret, because the server's environment may still contain it
-            retired = sorted({*_read_retired_hashes(config), _hash_secret(current.secret_key)})
+            retired = sorted({*_read_retired_secret_hashes(config), _hash_secret(current.secret_key)})
             write_file(Path(config.base, RETIRED_FILE), "\n".join(retired).encode(), 0o600)
         write_credentials(file, msgspec.structs.replace(current, secret_key=secret))
         spread()
@@ -178,10 +180,10 @@ def replace_root_secret(config: Config, secret: str, spread: Callable[[], None],
 def is_retired_secret(config: Config, secret: str) -> bool:
     """Return whether `replace_root_secret` has ever replaced this secret. Raises OSError if the record is
     unreadable."""
-    return bool(retired := _read_retired_hashes(config)) and _hash_secret(secret) in retired
+    return bool(retired := _read_retired_secret_hashes(config)) and _hash_secret(secret) in retired
 
 
-def _read_retired_hashes(config: Config) -> list[str]:
+def _read_retired_secret_hashes(config: Config) -> list[str]:
     file = Path(config.base, RETIRED_FILE)
     return file.read_text("latin-1").split() if file.exists() else []
 

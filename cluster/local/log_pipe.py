@@ -16,7 +16,7 @@ from cluster.disk import DISK_FULL_ERRNOS
 from cluster.limits import KIB, MIB
 from cluster.linux import fcntl
 from cluster.local.exits import wait_readable
-from cluster.local.role_logs import parse_last_line, reason_in_last_line, rotate_if_large
+from cluster.local.role_logs import parse_last_log_line, reason_in_last_log_line, rotate_log_if_large
 
 FILE_BYTES_MAX = 64 * MIB
 """The size at which a log is rotated. Each process has at most two logs of this size."""
@@ -53,13 +53,13 @@ class LogPipe:
     def last_failure_reason(self) -> str:
         """Return the reason for the process's last failure from its recent output, even if the log file was
         unwritable."""
-        return reason_in_last_line(self._tail)
+        return reason_in_last_log_line(self._tail)
 
-    def last_event(self) -> object:
-        return parse_last_line(self._tail).get("event")
+    def last_logged_event(self) -> object:
+        return parse_last_log_line(self._tail).get("event")
 
     @asynccontextmanager
-    async def forwarding_to_file(
+    async def forwarding_output_to_file(
         self, file: Callable[[], Path], show: Callable[[bytes], None] | None = None
     ) -> AsyncIterator[None]:
         """Append the output to the log file while the context is active, and also pass it to `show`.
@@ -94,7 +94,9 @@ class LogPipe:
                 lines, self._pending = self._pending, b""
                 with trio.move_on_after(_WRITE_S, shield=True):
                     thread = trio.CapacityLimiter(1)  # abandoned threads must not exhaust trio's default limiter
-                    await trio.to_thread.run_sync(self._append, file, lines, abandon_on_cancel=True, limiter=thread)
+                    await trio.to_thread.run_sync(
+                        self._append_to_log_file, file, lines, abandon_on_cancel=True, limiter=thread
+                    )
 
     async def _run(self) -> None:
         await self._is_open.wait()
@@ -104,11 +106,11 @@ class LogPipe:
             await self.flush()
             await trio.sleep(self._batch_s)
 
-    def _append(self, file: Path, lines: bytes) -> None:
+    def _append_to_log_file(self, file: Path, lines: bytes) -> None:
         self._busy.add(file)
         lines, self._unwritten = self._unwritten + lines, b""
         try:
-            rotate_if_large(file, FILE_BYTES_MAX)
+            rotate_log_if_large(file, FILE_BYTES_MAX)
             with file.open("ab") as log:
                 log.write(lines)
         except OSError as error:

@@ -1,6 +1,7 @@
 """Ensures that only a cluster's owner writes in its folders, because its processes could not use another user's files.
 
-A command calls `act_as_owner` before it writes. Root then switches to the owner (`sudo`), and other users are refused.
+A command calls `act_as_cluster_owner` before it writes. Root then switches to the owner (`sudo`), and other users are
+refused.
 """
 
 import fnmatch
@@ -13,7 +14,13 @@ from cluster.config import FILE_NAME
 from cluster.errors import Refused
 from cluster.host_files import COPY_FILE, TOP_LEVEL_FILES
 from cluster.local.accounts import chown_hint, user_name
-from cluster.work_folder import LOCK_FILE, RUN_NAME, is_supervised, persistent_folder_of, work_folder_if_running
+from cluster.work_folder import (
+    LOCK_FILE,
+    RUN_NAME,
+    has_running_supervisor,
+    persistent_cluster_folder,
+    work_folder_if_running,
+)
 
 _CLUSTER_MARK = f"{RUN_NAME}/{LOCK_FILE}"
 _WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NAME}/*.lock", f"{RUN_NAME}/*.changed")
@@ -21,27 +28,27 @@ _WRITTEN_PATTERNS = ("tls", RUN_NAME, "*.lock", "*.new", "tls/*.lock", f"{RUN_NA
 _READ_PATTERNS = (*(name for name in TOP_LEVEL_FILES if name != "metrics.token"), COPY_FILE, "tls/*")
 
 
-def act_as_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MARK) -> None:
+def act_as_cluster_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MARK) -> None:
     """Ensure that this process runs as the owner of the cluster in a folder, switching from root if needed.
 
     Raises Refused (WrongOwner) for any other user. A command that `starts` a stopped cluster also admits a user whose
     file permissions allow access, as Kubernetes' fsGroup does for a pod with a new user id.
     """
-    if (owner := owner_to_switch_to(folder, mark)) is None:
+    if (owner := cluster_owner_to_switch_to(folder, mark)) is None:
         return
     if os.geteuid() == 0:
-        from cluster.local.sudo import switch_to_owner  # imported lazily to save memory in the supervisor
+        from cluster.local.sudo import switch_to_cluster_owner  # imported lazily to save memory in the supervisor
 
-        if switch_to_owner(owner, folder):
+        if switch_to_cluster_owner(owner, folder):
             return
     if os.path.exists(private := folder / os.path.dirname(mark)) or not os.access(folder, os.X_OK):
-        if not starts or is_supervised(folder) or not os.access(private, os.R_OK | os.X_OK):
+        if not starts or has_running_supervisor(folder) or not os.access(private, os.R_OK | os.X_OK):
             raise wrong_user_error(folder)
     elif not starts and os.path.exists(folder / FILE_NAME):
         raise wrong_user_error(folder)
 
 
-def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
+def cluster_owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
     """Return the cluster's owner (see `cluster_owner_stat`), or None if this user can write there without locking the
     owner out.
 
@@ -56,7 +63,7 @@ def owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_resul
         if os.geteuid() == 0:
             _refuse_user_owned_symlinks(folder)
         return None
-    if not is_supervised(live):
+    if not has_running_supervisor(live):
         with suppress(OSError), tempfile.TemporaryFile(dir=folder) as trial:
             if os.fstat(trial.fileno()).st_uid == owner.st_uid:  # a network share that assigns all files to one user
                 return None
@@ -99,7 +106,7 @@ def wrong_user_error(folder: Path) -> Refused:
     uid = cluster_owner_stat(next(filter(os.path.exists, (folder, *folder.absolute().parents)))).st_uid
     return Refused(
         "WrongOwner",
-        f"{persistent_folder_of(str(folder))} belongs to user {user_name(uid)}; run this command with sudo, "
+        f"{persistent_cluster_folder(str(folder))} belongs to user {user_name(uid)}; run this command with sudo, "
         "or as that user",
     )
 

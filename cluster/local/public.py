@@ -117,8 +117,10 @@ def validate_public_access(folder: Path, access: PublicAccess) -> None:
 def install_certificate(folder: Path, certificate: Path, key: Path) -> None:
     """Install a certificate from an external CA. Raises Refused (BadKeys) if the certificate or key is unusable."""
     chain = _load_certificate_chain(certificate, key)
-    write_public_file(folder, KEY, key.read_bytes())
-    write_public_file(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
+    write_client_facing_tls_file(folder, KEY, key.read_bytes())
+    write_client_facing_tls_file(
+        folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain)
+    )
     for name in (CA_KEY, CA_CERTIFICATE):
         (folder / name).unlink(missing_ok=True)
 
@@ -148,7 +150,7 @@ def add_certificate_names(folder: Path, names: Iterable[str], hosts: Iterable[st
     names = [*names]
     if not has_own_client_facing_ca(folder):
         replace_ca_and_certificate(folder, names, hosts)
-    left_out = _names_not_permitted(folder, names)
+    left_out = _names_not_permitted_by_ca(folder, names)
     wanted = [_parse_general_name(name) for name in names if name not in left_out]
     if not {*(current := _subject_alt_names(folder))}.issuperset(wanted):
         _write_certificate(folder, [*current, *wanted])
@@ -187,7 +189,7 @@ def renew_certificate_if_due(folder: Path) -> None:
         raise Refused("BadKeys", f"the certificate for clients in {folder} cannot be renewed: {error}") from error
 
 
-def is_renewal_of(folder: Path, pem: bytes) -> bool:
+def is_installed_certificate_renewal(folder: Path, pem: bytes) -> bool:
     """Return whether the installed certificate is a cluster-issued renewal of `pem`, with the same names, key and
     CA."""
     try:
@@ -207,7 +209,7 @@ def require_permitted_names(folder: Path, names: Iterable[str]) -> None:
 
 def name_constraint_advice(folder: Path, wanted: Iterable[str]) -> str | None:
     """Return advice for the operator if the cluster's CA may not certify one of these names, or else None."""
-    if not has_own_client_facing_ca(folder) or not (names := _names_not_permitted(folder, wanted)):
+    if not has_own_client_facing_ca(folder) or not (names := _names_not_permitted_by_ca(folder, wanted)):
         return None
     command = shlex.join(["trilith", "certificate", "renew", "--new-ca", *names])
     return (
@@ -216,7 +218,7 @@ def name_constraint_advice(folder: Path, wanted: Iterable[str]) -> str | None:
     )
 
 
-def permitted_names(folder: Path) -> list[str] | None:
+def names_permitted_by_ca(folder: Path) -> list[str] | None:
     """Return the domains and public networks that the CA may certify, or None if the CA is unconstrained."""
     subtrees = _permitted_subtrees(folder)
     return None if subtrees is None else [text for one in subtrees if (text := str(one.value)) not in _PRIVATE_NETWORKS]
@@ -230,22 +232,22 @@ def certificate_names(folder: Path) -> list[str]:
         return []
 
 
-def read_public_files(folder: Path) -> dict[str, bytes]:
+def read_client_facing_tls_files(folder: Path) -> dict[str, bytes]:
     """Return the content of each existing file of `PUBLIC_FILES`, by name."""
     return {name: (folder / name).read_bytes() for name in PUBLIC_FILES if (folder / name).exists()}
 
 
-def write_public_file(folder: Path, name: str, content: bytes) -> None:
+def write_client_facing_tls_file(folder: Path, name: str, content: bytes) -> None:
     """Write one of the `PUBLIC_FILES`. Private keys get mode 0600."""
     write_file(folder / name, content, 0o600 if name in (KEY, CA_KEY) else 0o644)
 
 
 def key_pin(folder: Path) -> str:
     """Return the hash of the certificate's public key, in the format of curl's --pinnedpubkey (RFC 7469 2.4)."""
-    return key_pin_of(_read_certificate(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
+    return certificate_key_pin(_read_certificate(folder, CERTIFICATE).public_bytes(serialization.Encoding.DER))
 
 
-def key_pin_of(certificate: bytes) -> str:
+def certificate_key_pin(certificate: bytes) -> str:
     """Return the public key pin of a DER certificate, in the format of curl's --pinnedpubkey."""
     key = x509.load_der_x509_certificate(certificate).public_key()
     encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
@@ -283,7 +285,7 @@ def _permitted_subtrees(folder: Path) -> list[x509.GeneralName] | None:
     return next((one.permitted_subtrees for one in values if isinstance(one, x509.NameConstraints)), None)
 
 
-def _names_not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
+def _names_not_permitted_by_ca(folder: Path, names: Iterable[str]) -> list[str]:
     if (subtrees := _permitted_subtrees(folder)) is None:
         return []
     return [
@@ -296,21 +298,21 @@ def _names_not_permitted(folder: Path, names: Iterable[str]) -> list[str]:
 def _create_ca_and_certificate(folder: Path, names: list[x509.GeneralName], constraints: x509.NameConstraints) -> None:
     # The certificate file is written after the CA and key files, so an interrupted creation starts over.
     (folder / CERTIFICATE).unlink(missing_ok=True)
-    write_public_file(folder, KEY, make_key_pair()[0])
-    write_public_file(folder, CA_KEY, make_key_pair()[0])
+    write_client_facing_tls_file(folder, KEY, make_key_pair()[0])
+    write_client_facing_tls_file(folder, CA_KEY, make_key_pair()[0])
     key = _read_key(folder, CA_KEY)
     digest = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
-    subject = _subject(f"Trilith CA for clients {digest.hex()[:12]}")
+    subject = _certificate_subject(f"Trilith CA for clients {digest.hex()[:12]}")
     ca_certificate = sign_certificate(
         subject, subject, key.public_key(), key, _server_auth_usage(), constraints, is_ca=True
     )
-    write_public_file(folder, CA_CERTIFICATE, ca_certificate.public_bytes(serialization.Encoding.PEM))
+    write_client_facing_tls_file(folder, CA_CERTIFICATE, ca_certificate.public_bytes(serialization.Encoding.PEM))
     _write_certificate(folder, names)
 
 
 def _write_certificate(folder: Path, names: list[x509.GeneralName]) -> None:
     certificate = sign_certificate(
-        _subject("Trilith"),
+        _certificate_subject("Trilith"),
         _read_certificate(folder, CA_CERTIFICATE).subject,
         _read_key(folder, KEY).public_key(),
         _read_key(folder, CA_KEY),
@@ -320,14 +322,14 @@ def _write_certificate(folder: Path, names: list[x509.GeneralName]) -> None:
         # inclusive.
         valid=LIFETIME_MAX - timedelta(days=2),
     )
-    write_public_file(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
+    write_client_facing_tls_file(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
 
 
 def _server_auth_usage() -> x509.ExtendedKeyUsage:
     return x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH])
 
 
-def _subject(name: str) -> x509.Name:
+def _certificate_subject(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
 
 

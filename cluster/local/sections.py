@@ -26,7 +26,7 @@ from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.supervisor import PID_FILE
 from cluster.process import read_pid
-from cluster.text import decode_text, encode_like
+from cluster.text import decode_text, encode_like_original
 from cluster.work_folder import RUN_NAME, UNSTORED_FILE
 
 LOCK_FILE = "cluster.toml.lock"
@@ -42,7 +42,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
     come from that file. Raises Unavailable (ConfigInUse) if another command holds the lock.
     """
     file = Path(folder, FILE_NAME).resolve()  # replace the target of a symbolic link, not the link
-    with locked_for_change(file.with_name(LOCK_FILE)):
+    with lock_file_for_change(file.with_name(LOCK_FILE)):
         before, base = file.read_bytes(), {"base": str(file.parent)}
         wanted = deepcopy(current := parse_toml(before, file))
         change(wanted)
@@ -53,7 +53,7 @@ def edit_config(folder: str, change: Callable[[Document], None], source: Path | 
             if before != dump_raw_config(current).encode() or parse_toml(after, file) != wanted:
                 from cluster.local.toml_text import edit_toml_text  # imported lazily to save memory in all forks
 
-                after = encode_like(before, edit_toml_text(decode_text(before), wanted))
+                after = encode_like_original(before, edit_toml_text(decode_text(before), wanted))
             if validate_config(parse_toml(after, file) | base, file) != config:
                 raise Refused(
                     "BadConfig", f"{file} uses TOML syntax that cannot be changed automatically; edit the file by hand"
@@ -79,7 +79,7 @@ def remove_chunkd_section(folder: str, name: str) -> Config:
     return edit_config(folder, change)
 
 
-def write_members(folder: str, wanted: Config) -> Config:
+def write_member_sections(folder: str, wanted: Config) -> Config:
     """Update the `[[member]]` sections and `founders` in `cluster.toml` to match `wanted`."""
     config, members = load(Path(folder, FILE_NAME)), {member.name: member for member in wanted.member}
     if members.keys() == {member.name for member in config.member}:
@@ -120,7 +120,7 @@ def set_dial_addresses(folder: str, addresses: Mapping[str, TcpAddress]) -> Conf
 
 
 @contextmanager
-def locked_for_change(lock: Path) -> Iterator[None]:
+def lock_file_for_change(lock: Path) -> Iterator[None]:
     """Hold the lock `FILE.lock` while a command changes FILE.
 
     Raises Unavailable (ConfigInUse) if another command holds the lock, and Unavailable (NotStored) if no drive accepts

@@ -14,7 +14,7 @@ from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE
 from cluster.host_files import LAYOUT_FILE
-from cluster.local.sections import locked_for_change
+from cluster.local.sections import lock_file_for_change
 
 MEMBERS = 3
 """The number of metadata members of a server with three or more drives. Each member is on a separate drive.
@@ -48,13 +48,13 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     """The folders that were removed or are being removed. The server accepts such a folder again only if it is
     empty."""
 
-    def has_automatic_scheme(self, config: Config) -> bool:
+    def has_automatic_redundancy(self, config: Config) -> bool:
         """Return whether the default redundancy is adjusted automatically when the number of drives changes."""
-        default = configured_scheme(config)
-        return bool(self.automatic) and default in (*self.automatic, default_scheme_for(self.drives))
+        default = configured_redundancy_scheme(config)
+        return bool(self.automatic) and default in (*self.automatic, default_redundancy_for_drives(self.drives))
 
 
-def default_scheme_for(drives: int, parity: int = 0) -> str:
+def default_redundancy_for_drives(drives: int, parity: int = 0) -> str:
     """Return the default redundancy scheme for a new server with this many drives.
 
     With four or more drives, it is erasure coding across all drives, with at least `parity` parity fragments if they
@@ -68,7 +68,7 @@ def default_scheme_for(drives: int, parity: int = 0) -> str:
     return f"{width - parity}+{parity}"
 
 
-def configured_scheme(config: Config) -> str:
+def configured_redundancy_scheme(config: Config) -> str:
     return config.coded or str(config.copies)
 
 
@@ -77,19 +77,19 @@ def parity_fragments_of(default: str) -> int:
     return int(default.partition("+")[2] or 0)
 
 
-def settings_for_scheme(default: str) -> dict[str, int | str]:
+def settings_for_redundancy_scheme(default: str) -> dict[str, int | str]:
     """Return the values of the settings `copies` and `coded` that select a redundancy scheme."""
     return {"copies": COPIES, "coded": default} if "+" in default else {"copies": int(default), "coded": ""}
 
 
-def infer_layout(config: Config, drives: int) -> ServerLayout:
+def infer_server_layout(config: Config, drives: int) -> ServerLayout:
     """Infer the layout of a server that has no `layout.json` yet.
 
     Its redundancy scheme counts as the operator's choice, unless some release or a takeover would have chosen that
     scheme for a server of this size.
     """
-    default = configured_scheme(config)
-    usual = str(min(drives, COPIES)), default_scheme_for(drives, parity_fragments_of(default))
+    default = configured_redundancy_scheme(config)
+    usual = str(min(drives, COPIES)), default_redundancy_for_drives(drives, parity_fragments_of(default))
     is_automatic = default in usual or (bool(config.takeover) and "+" in default)
     return ServerLayout(drives, (default,) * is_automatic)
 
@@ -101,7 +101,7 @@ def should_grow_to_three_copies(config: Config) -> bool:
     """
     if config.copies >= COPIES or not config.is_server:
         return False
-    return not (layout := read_layout(config)).drives or layout.has_automatic_scheme(config)
+    return not (layout := read_layout(config)).drives or layout.has_automatic_redundancy(config)
 
 
 def decode_layout(content: bytes) -> ServerLayout:
@@ -124,7 +124,7 @@ def change_layout(config: Config, change: Callable[[ServerLayout], ServerLayout]
     Raises Unavailable (ConfigInUse) if the lock is held, and Unavailable (NotStored) or OSError if the file cannot be
     written.
     """
-    with locked_for_change(Path(config.base, f"{LAYOUT_FILE}.lock")):
+    with lock_file_for_change(Path(config.base, f"{LAYOUT_FILE}.lock")):
         if (layout := change(before := read_layout(config))) != before:
             write_file(Path(config.base, LAYOUT_FILE), msgspec.json.encode(layout), 0o600)
     return layout

@@ -51,7 +51,7 @@ def installed_services() -> Iterator[Service]:
                     yield Service(name, Path(folder.replace("$$", "$")), settings)
 
 
-def refuse_outside_sandbox(cluster: Path, folder: Path) -> None:
+def refuse_folder_outside_sandbox(cluster: Path, folder: Path) -> None:
     """Check that the systemd service of the cluster in `cluster` may write to `folder`.
 
     Raises Refused (BadFolder) if the service's sandbox makes the folder read-only.

@@ -47,7 +47,7 @@ class Secrets(msgspec.Struct, frozen=True):
         urls = config.audit.webhook, config.alerts.webhook, config.outbound.proxy
         return cls(files, *urls, config.ldap.bind_password, tuple(one.client_secret for one in config.oidc))
 
-    def apply_to(self, config: Config) -> Config:
+    def apply_to_config(self, config: Config) -> Config:
         """Return `config` with these secrets filled in.
 
         Earlier releases stored the proxy and the LDAP password in the plain configuration, so those values serve as
@@ -118,7 +118,7 @@ def encode_host_config_backup(config: Config) -> bytes:
     blank = Secrets(
         proxy=re.sub("://.*@", "://", config.outbound.proxy), bind_password=config.ldap.bind_password and "[hidden]"
     )
-    values = msgspec.to_builtins(blank.apply_to(config))
+    values = msgspec.to_builtins(blank.apply_to_config(config))
     del values["alerts"]  # earlier releases refuse this section even if it is empty
     nodes = (*(node.name for node in local_nodes_only(config).nodes), _LAYOUTS[config.is_server])
     return msgspec.msgpack.encode(
@@ -149,7 +149,7 @@ def host_config_files_version(config: Config) -> object:
     return tuple(map(file_version, files))
 
 
-def referenced_files(config: Config) -> list[str]:
+def files_referenced_by_config(config: Config) -> list[str]:
     """Return the file paths that the OIDC and TLS settings reference, as written in the configuration."""
     names = [name for one in config.oidc for name in (one.ca_file, one.token_file, one.client_secret_file)]
     names += [name for api in config.api for name in (api.tls_cert, api.tls_key)]
@@ -172,6 +172,6 @@ def _reload_config(config: Config) -> Config:
 
 
 def _host_config_backup_files(config: Config) -> dict[str, Path]:
-    named = filter(is_inside_cluster_folder, (config.metrics.token_file, *referenced_files(config)))
+    named = filter(is_inside_cluster_folder, (config.metrics.token_file, *files_referenced_by_config(config)))
     own = {one.name: config.host_file(one.name) for one in HOST_FILES if one.in_setup}
     return {name: Path(config.base, name) for name in named} | own

@@ -83,7 +83,7 @@ def _is_stderr_journal() -> bool:
     return os.environ.get("JOURNAL_STREAM") == f"{info.st_dev}:{info.st_ino}"
 
 
-def unblock_stderr() -> None:
+def make_stderr_nonblocking() -> None:
     """Make writes to `sys.stderr` non-blocking, so that a stalled reader or a hanging drive cannot stop this
     process."""
     if (first := sys.__stderr__) is sys.stderr and first is not None:
@@ -117,7 +117,7 @@ class BackgroundWriter(io.RawIOBase):
             if self._thread is not None or not self._pending:
                 return len(new)
             with suppress(RuntimeError):  # no thread can start; the next write tries again
-                (thread := threading.Thread(target=self._drain, daemon=True)).start()
+                (thread := threading.Thread(target=self._write_queued_bytes, daemon=True)).start()
                 self._thread = thread
         self.wait(_WRITE_S)
         return len(new)
@@ -127,7 +127,7 @@ class BackgroundWriter(io.RawIOBase):
         if (thread := self._thread) is not None:
             thread.join(seconds)
 
-    def _drain(self) -> None:
+    def _write_queued_bytes(self) -> None:
         while True:
             with self._lock:
                 left, self._pending = self._pending, b""

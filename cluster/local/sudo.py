@@ -22,9 +22,9 @@ from typing import IO
 from cluster.disk import is_read_only, sync_directory, sync_file
 from cluster.errors import Refused
 from cluster.linux import libc
-from cluster.local.accounts import chown_hint, passwd_entry, started_as_root, user_name
+from cluster.local.accounts import chown_hint, passwd_entry, user_name, was_command_started_as_root
 from cluster.volumes import is_mount_point
-from cluster.work_folder import persistent_folder_of
+from cluster.work_folder import persistent_cluster_folder
 
 # The cluster's owner must be able to read these files, to import modules and start processes.
 _INSTALLATION_FILES = (sys.executable, os.__file__, __file__)
@@ -33,7 +33,7 @@ _PR_SET_DUMPABLE, _PR_SET_KEEPCAPS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 4, 
 _CAPABILITY_VERSION_3, _CAP_NET_BIND_SERVICE = 0x20080522, 10  # constants from linux/capability.h
 
 
-def switch_to_owner(owner: os.stat_result, folder: Path) -> bool:
+def switch_to_cluster_owner(owner: os.stat_result, folder: Path) -> bool:
     """Switch from root to the owner of the cluster in a folder.
 
     Returns False if root may not change its user id, as in a container without capabilities. Raises Refused
@@ -44,7 +44,7 @@ def switch_to_owner(owner: os.stat_result, folder: Path) -> bool:
     groups = os.getgrouplist(account.pw_name, gid) if account else [gid]
     # Keep this process's groups if the owner may need them to access the folder, as with a Kubernetes pod's fsGroup.
     groups += filter(None, os.getgroups() if folder.stat().st_uid != uid or not account else ())
-    subject = f"{persistent_folder_of(str(folder))} belongs to user {user_name(uid)}"
+    subject = f"{persistent_cluster_folder(str(folder))} belongs to user {user_name(uid)}"
     install = "install Trilith and its Python where all users can read them, such as in /opt"
     needed = dict.fromkeys(_INSTALLATION_FILES, install)
     needed[os.path.realpath(folder)] = "give that user access to the parent directories"
@@ -58,27 +58,27 @@ def switch_to_owner(owner: os.stat_result, folder: Path) -> bool:
         if not os.access(path, os.R_OK):
             os.setresuid(0, 0, 0)  # back to root, because printing the error may need an import
             raise Refused("WrongOwner", f"{subject}, who cannot read {path}; {advice}")
-    _allow_low_ports()
+    _allow_binding_low_ports()
     return True
 
 
 def drop_root_permanently() -> None:
     """Drop root's permissions permanently. Call it before this process begins to serve requests."""
-    if started_as_root():
+    if was_command_started_as_root():
         libc.prctl(_PR_SET_KEEPCAPS, 1, 0, 0, 0)
         os.setresgid(-1, -1, os.getegid())
         os.setresuid(-1, -1, os.geteuid())
-        _allow_low_ports()
+        _allow_binding_low_ports()
         libc.prctl(_PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise this process's files in /proc stay owned by root
 
 
-def _allow_low_ports() -> None:
+def _allow_binding_low_ports() -> None:
     """Keep CAP_NET_BIND_SERVICE for this process and its children, as the systemd unit does (capabilities(7))."""
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)()  # effective, permitted and inheritable; then their upper halves
     libc.capget(header, sets)
     kept = sets[1] & 1 << _CAP_NET_BIND_SERVICE
-    sets[:] = [kept, sets[1], kept, 0, sets[4], 0] if started_as_root() else [kept, kept, kept, 0, 0, 0]
+    sets[:] = [kept, sets[1], kept, 0, sets[4], 0] if was_command_started_as_root() else [kept, kept, kept, 0, 0, 0]
     if libc.capset(header, sets) != 0:
         raise Refused(
             "WrongOwner", f"cannot drop root's permissions; run this command as user {user_name(os.geteuid())}"
@@ -93,8 +93,8 @@ def as_invoking_user() -> Iterator[None]:
     Within this context, never use a path that the cluster's owner controls.
     """
     with ExitStack() as back:
-        if started_as_root():
-            back.callback(_allow_low_ports)
+        if was_command_started_as_root():
+            back.callback(_allow_binding_low_ports)
             back.callback(os.seteuid, os.geteuid())
             back.callback(os.setegid, os.getegid())
             os.seteuid(0)
@@ -108,7 +108,7 @@ def readable_input_path[P: Path | None](file: P) -> P | Path:
     If only root can read the file, this is a private copy that is removed when the command exits. Raises OSError if
     root cannot read the file either.
     """
-    if file is None or not started_as_root() or os.access(file.absolute(), os.R_OK):
+    if file is None or not was_command_started_as_root() or os.access(file.absolute(), os.R_OK):
         return file
     with as_invoking_user(), _open_path_without_symlink_races(file) as found:
         source = os.open(found, os.O_RDONLY)
@@ -123,12 +123,12 @@ def readable_input_path[P: Path | None](file: P) -> P | Path:
 def needs_root_to_write(folder: Path) -> bool:
     """Return whether root started the command with an output folder of another user than the cluster's owner.
 
-    Such output must be written with `write_as_root`.
+    Such output must be written with `write_file_as_root`.
     """
-    return started_as_root() and _nearest_existing_path(folder).stat().st_uid != os.geteuid()
+    return was_command_started_as_root() and _nearest_existing_path(folder).stat().st_uid != os.geteuid()
 
 
-def write_as_root(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> None:
+def write_file_as_root(content: IO[bytes], file: Path, *, makes_folder: bool = False) -> None:
     """Replace a file as root, atomically and durably, with mode 0600. Raises OSError if that fails."""
     with (
         as_invoking_user(),
@@ -146,12 +146,12 @@ def give_folder_to_owner(folder: Path) -> None:
 
     Raises Refused (WrongOwner) if the owner still cannot write there, and OSError if the folder cannot be created.
     """
-    if not started_as_root() or _is_writable(_nearest_existing_path(folder)):
+    if not was_command_started_as_root() or _is_writable(_nearest_existing_path(folder)):
         return
     if os.path.exists(folder) or os.access(_nearest_existing_path(folder), os.X_OK):
         with as_invoking_user(), _open_path_without_symlink_races(folder, new_mode=0o755) as found:
-            _chown_if_empty(found)
-    require_access(folder, os.W_OK)
+            _chown_folder_if_empty(found)
+    require_owner_can_access(folder, os.W_OK)
 
 
 def give_drive_to_owner(folder: Path) -> None:
@@ -160,16 +160,16 @@ def give_drive_to_owner(folder: Path) -> None:
     Only an empty mount point is handed over, because the owner controls that path. Raises the same errors as
     `give_folder_to_owner`.
     """
-    if started_as_root() and not _is_writable(point := _nearest_existing_path(folder)):
+    if was_command_started_as_root() and not _is_writable(point := _nearest_existing_path(folder)):
         with as_invoking_user(), _open_path_without_symlink_races(point) as found:
             if is_mount_point(found):
-                _chown_if_empty(found)
-        require_access(folder, os.W_OK)
+                _chown_folder_if_empty(found)
+        require_owner_can_access(folder, os.W_OK)
 
 
-def require_access(folder: Path, bits: int = os.R_OK) -> None:
+def require_owner_can_access(folder: Path, bits: int = os.R_OK) -> None:
     """Check that the cluster's owner can access a folder that root specified. Raises Refused (WrongOwner) otherwise."""
-    if not started_as_root() or os.access(found := _nearest_existing_path(folder), bits | os.X_OK):
+    if not was_command_started_as_root() or os.access(found := _nearest_existing_path(folder), bits | os.X_OK):
         return
     if bits == os.W_OK and is_read_only(found):
         return  # changing the owner would not help; the command reports the read-only drive
@@ -182,7 +182,7 @@ def require_access(folder: Path, bits: int = os.R_OK) -> None:
     raise Refused("WrongOwner", f"the cluster's user {user_name(os.geteuid())} cannot use {folder}; {advice}")
 
 
-def _chown_if_empty(folder: Path) -> None:
+def _chown_folder_if_empty(folder: Path) -> None:
     if folder.stat().st_uid == 0 and {*os.listdir(folder)} <= {"lost+found"}:
         os.chown(folder, os.getuid(), os.getgid())
         folder.chmod(0o700)

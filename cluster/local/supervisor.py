@@ -6,16 +6,16 @@ Rules:
 * A process is restarted with exponential backoff. The backoff is reset once the process has been ready or has run for a
   few seconds.
 * A process that exits with a code in `NOT_RESTARTED` is reported and stays down until an operator has fixed the cause
-  and requests a start (`request_start`: a file NAME.start next to the lock, and SIGUSR1). A request that arrives before
-  such an exit also counts, unless the process becomes ready after the request.
+  and requests a start (`request_node_start`: a file NAME.start next to the lock, and SIGUSR1). A request that arrives
+  before such an exit also counts, unless the process becomes ready after the request.
 * A member or chunk daemon that refused to start because its data was missing is started when the data appears, as after
   a late mount.
 * A request to start an unknown node makes the supervisor reread the configuration and add the node. This works only for
   chunk daemons, and for members that have moved to this host.
-* A request to remove a chunk daemon or a member (`request_removal`: NAME.end) stops its process and forgets the node. A
-  start request that arrives meanwhile is handled after the process has exited.
-* A request to stop a node (`request_stop`: NAME.stop) stops its process. The node stays down until a start request or
-  the next supervisor.
+* A request to remove a chunk daemon or a member (`request_node_removal`: NAME.end) stops its process and forgets the
+  node. A start request that arrives meanwhile is handled after the process has exited.
+* A request to stop a node (`request_node_stop`: NAME.stop) stops its process. The node stays down until a start request
+  or the next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
 * A bad request file or a bad configuration never stops the supervisor. It reports the error and continues.
 * Nodes are started as modules by name (`python -P -m ROLE`). A node's first process may be a fork (`forks`).
@@ -51,10 +51,10 @@ from cluster.linux import fcntl
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
 from cluster.local.exits import (
     ExitStatus,
-    describe_exit,
-    exits_within,
+    describe_process_exit,
     has_signalled_ready,
     wait_for_exit,
+    wait_for_external_process_exit,
     wait_readable,
 )
 from cluster.local.forks import make_in_fork_node_runner, preload_modules_for_fork
@@ -68,7 +68,7 @@ from cluster.ports import KEPT_PORTS_VARIABLE, StartupListenSocket, local_dial_a
 from cluster.process import (
     CRASHED_VARIABLE,
     READY_VARIABLE,
-    find_process,
+    find_process_by_pid_file,
     make_parent_death_hook,
     process_start_time,
     read_pid,
@@ -77,7 +77,7 @@ from cluster.process import (
 )
 from cluster.tasks import move_on_after_unfrozen_time
 from cluster.twin_files import FORMAT_NAME, duplicate_file_paths
-from cluster.work_folder import LOCK_FILE, is_work_folder, persistent_folder_of, work_folder_if_running
+from cluster.work_folder import LOCK_FILE, is_work_folder, persistent_cluster_folder, work_folder_if_running
 from cluster.work_folder import PID_FILE as PID_FILE  # noqa: PLC0414 - re-exported
 from cluster.work_folder import RUN_NAME as RUN_NAME  # noqa: PLC0414 - re-exported
 
@@ -90,13 +90,13 @@ STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
 STORE_SUFFIX, STORED = ".store", "stored"
-"""The suffix of the request file of `wait_until_saved_to_drives`, and the file's content after a success.
+"""The suffix of the request file of `wait_until_host_files_saved`, and the file's content after a success.
 
 Any other content describes the cause of a failure.
 """
 _STABLE_S = 5.0  # a process that has run this long has its restart backoff reset
 _EXITS_MAX = 3  # after this many exits, a process counts as failed whenever it is not ready
-_LOCK_TRIES = 10  # attempts to acquire the supervisor lock, which `is_supervised` may briefly hold
+_LOCK_TRIES = 10  # attempts to acquire the supervisor lock, which `has_running_supervisor` may briefly hold
 _STORE_S = 60.0
 _KILLED_S = 2.0  # how long to wait for a process to exit after SIGKILL, which a process blocked on a drive can survive
 _MOUNT_CHECK_S = 2.0
@@ -146,12 +146,12 @@ class SupervisedNode:
 
 @contextlib.contextmanager
 def hold_supervisor_lock(run: Path) -> Iterator[None]:
-    """Hold a folder's supervisor lock. While it is held, SIGUSR1 (`request_start`) does not kill this process.
+    """Hold a folder's supervisor lock. While it is held, SIGUSR1 (`request_node_start`) does not kill this process.
 
     Call it in the main thread. Raises Refused (AlreadyRunning) if another supervisor holds the lock.
     """
     run.mkdir(mode=0o700, parents=True, exist_ok=True)
-    with open(acquire_supervisor_lock(run), "rb"), keep_pid_file(run):
+    with open(acquire_supervisor_lock(run), "rb"), hold_supervisor_pid_file(run):
         yield
 
 
@@ -196,11 +196,11 @@ def load_supervisor_config(folder: Path) -> Config:
 def already_running_error(folder: Path) -> Refused:
     pid = supervisor_pid(folder)
     holder = f"a supervisor (process {pid})" if pid else "another supervisor"
-    return Refused("AlreadyRunning", f"{holder} already runs the cluster in {persistent_folder_of(str(folder))}")
+    return Refused("AlreadyRunning", f"{holder} already runs the cluster in {persistent_cluster_folder(str(folder))}")
 
 
 @contextlib.contextmanager
-def keep_pid_file(run: Path) -> Iterator[None]:
+def hold_supervisor_pid_file(run: Path) -> Iterator[None]:
     """Keep the supervisor's pid file in a folder that this process has locked, while the context is active.
 
     Call it in the main thread, unless the process already ignores SIGUSR1.
@@ -220,7 +220,7 @@ def keep_pid_file(run: Path) -> Iterator[None]:
             signal.signal(signal.SIGUSR1, before)
 
 
-def wait_until_saved_to_drives(folder: Path) -> None:
+def wait_until_host_files_saved(folder: Path) -> None:
     """Wait until the supervisor has copied the current files of a work folder (the temporary copy of the settings and
     keys from which a host runs) to the drives.
 
@@ -242,7 +242,7 @@ def wait_until_saved_to_drives(folder: Path) -> None:
         )
 
 
-def request_start(run: Path, name: str) -> bool:
+def request_node_start(run: Path, name: str) -> bool:
     """Ask the supervisor to start a node that is new or that it has stopped restarting.
 
     Returns False if no supervisor is running.
@@ -252,13 +252,14 @@ def request_start(run: Path, name: str) -> bool:
     return _send_request(run, name + START_SUFFIX)
 
 
-def request_stop(run: Path, name: str) -> bool:
-    """Ask the supervisor to stop a node until `request_start` is called. Returns False if no supervisor is running."""
+def request_node_stop(run: Path, name: str) -> bool:
+    """Ask the supervisor to stop a node until `request_node_start` is called. Returns False if no supervisor is
+    running."""
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
     return _send_request(run, name + STOP_SUFFIX)
 
 
-def request_removal(run: Path, name: str) -> bool:
+def request_node_removal(run: Path, name: str) -> bool:
     """Ask the supervisor to stop and forget a chunk daemon or member that is leaving the configuration.
 
     Returns False if no supervisor is running.
@@ -268,7 +269,7 @@ def request_removal(run: Path, name: str) -> bool:
 
 
 def _send_request(run: Path, request: str) -> bool:
-    if (supervisor := find_process(run / PID_FILE)) is None:
+    if (supervisor := find_process_by_pid_file(run / PID_FILE)) is None:
         return False
     (run / request).touch()
     return supervisor.send_signal(signal.SIGUSR1)
@@ -362,15 +363,15 @@ class Supervisor:
         async with trio.open_nursery() as nursery:
             await nursery.start(self._serve_start_stop_requests, nursery)
             for child in self.children:
-                nursery.start_soon(self._supervise, child)
+                nursery.start_soon(self._supervise_node, child)
             try:
                 yield
             finally:
                 with trio.CancelScope(shield=True):
-                    await self.stop_all()
+                    await self.stop_all_nodes()
                 nursery.cancel_scope.cancel()
 
-    async def stop_all(self) -> None:
+    async def stop_all_nodes(self) -> None:
         """Stop all processes in `_SHUTDOWN_ORDER` and wait for them to exit. None is restarted."""
         self._is_shutting_down = True
         for child in self.children:
@@ -382,28 +383,30 @@ class Supervisor:
                     if role_of(child.node) in roles:
                         nursery.start_soon(self._stop_child, child)
         writers = filter(_writes_chunks, self.children)
-        if any(self._has_crashed(one) for one in writers if one.was_ready or one.follows_crash):
+        if any(self._has_node_crashed(one) for one in writers if one.was_ready or one.follows_crash):
             # Flag this host's disks as possibly under-replicated now, because no pid file remains to reveal the crash
             # at the next start.
             await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
-    async def stop_for_failed_drive(self, child: SupervisedNode) -> None:
+    async def stop_node_on_failed_drive(self, child: SupervisedNode) -> None:
         """Stop a child whose drive has failed, and keep it down until a start is requested."""
         if child.name not in self.stopped_node_names and not child.stopping.is_set():
             child.paused, child.is_drive_failed, child.start_requested = True, True, trio.Event()
             await self._stop_child(child)
 
-    async def _supervise(self, child: SupervisedNode) -> None:
+    async def _supervise_node(self, child: SupervisedNode) -> None:
         try:
-            async with child.log.forwarding_to_file(partial(self.log_file, child.name), WarningEcho(child.name).show):
-                await self._keep_running(child)
+            async with child.log.forwarding_output_to_file(
+                partial(self.log_file, child.name), WarningEcho(child.name).show
+            ):
+                await self._keep_node_running(child)
         finally:
             child.supervision_finished.set()
 
-    async def _keep_running(self, child: SupervisedNode) -> None:
+    async def _keep_node_running(self, child: SupervisedNode) -> None:
         timings = self._config.timings
         backoff = timings.restart_backoff_min_s
-        await self._stop_orphan(child)
+        await self._stop_orphaned_process(child)
         for suffix in (READY_SUFFIX, STOPPED_SUFFIX):
             self._set_state_file(child, suffix, exists=False)
         while not child.stopping.is_set():
@@ -432,7 +435,7 @@ class Supervisor:
                 assert isinstance(status, int)
                 child.given_up = status
                 awaits_data = lacked_data and status == RoleExit.CONFIG
-                self._report_not_restarted(child, status, awaits_data=awaits_data)
+                self._report_node_not_restarted(child, status, awaits_data=awaits_data)
                 await (self._wait_for_node_data(child) if awaits_data else child.start_requested.wait())
                 child.given_up = None
                 backoff = timings.restart_backoff_min_s
@@ -445,17 +448,17 @@ class Supervisor:
                 backoff = timings.restart_backoff_min_s
             child.failed_starts += not child.was_ready
             if child.restarts >= _EXITS_MAX:
-                child.failure = self._failure_message(child, f"keeps exiting, and last {describe_exit(status)}")
-            self._report(f"{child.name} {describe_exit(status)}; restarting it in {backoff:.1f} s")
+                child.failure = self._failure_message(child, f"keeps exiting, and last {describe_process_exit(status)}")
+            self._report(f"{child.name} {describe_process_exit(status)}; restarting it in {backoff:.1f} s")
             with trio.move_on_after(backoff):
                 await child.stopping.wait()
             backoff = min(backoff * 2, timings.restart_backoff_max_s)
 
-    def _report_not_restarted(self, child: SupervisedNode, code: int, *, awaits_data: bool) -> None:
+    def _report_node_not_restarted(self, child: SupervisedNode, code: int, *, awaits_data: bool) -> None:
         # A member logs "retired" when it has moved or was replaced, as two members do whenever a cluster grows to three
         # hosts.
-        is_retired = child.log.last_event() == "retired"
-        what = "has stopped on this host" if is_retired else f"{describe_exit(code)} and is not restarted"
+        is_retired = child.log.last_logged_event() == "retired"
+        what = "has stopped on this host" if is_retired else f"{describe_process_exit(code)} and is not restarted"
         previous_failure, child.failure = child.failure, self._failure_message(child, what)
         child.failure += "; it starts automatically when its folder is back" if awaits_data else ""
         if child.is_replaceable:  # the logged reason would recommend a command that is not needed
@@ -503,14 +506,14 @@ class Supervisor:
     async def _serve_start_stop_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
             # Handle start and stop requests that arrived before the signal handler was installed.
-            self._handle_requests(nursery)
+            self._handle_start_stop_requests(nursery)
             task_status.started()
             async for _ in asked:
                 self.changed.set()
                 if not self._is_shutting_down:
-                    self._handle_requests(nursery)
+                    self._handle_start_stop_requests(nursery)
 
-    def _handle_requests(self, nursery: trio.Nursery) -> None:
+    def _handle_start_stop_requests(self, nursery: trio.Nursery) -> None:
         children = {child.name: child for child in self.children}
         for name in self._consume_request_files(END_SUFFIX):
             child = children.get(name)
@@ -556,7 +559,7 @@ class Supervisor:
             if isinstance(node, ChunkdConfig | MemberConfig):
                 child = SupervisedNode(node, self._command_line(node))
                 self.children.append(child)
-                nursery.start_soon(self._supervise, child)
+                nursery.start_soon(self._supervise_node, child)
 
     async def _remove_child(self, child: SupervisedNode, nursery: trio.Nursery) -> None:
         """Stop a node that is marked as `stopping`, and remove it from the children."""
@@ -567,19 +570,19 @@ class Supervisor:
         if child.readd_after_removal and not self._is_shutting_down:
             self._add_child(child.name, nursery)
 
-    async def _stop_orphan(self, child: SupervisedNode) -> None:
+    async def _stop_orphaned_process(self, child: SupervisedNode) -> None:
         """Stop a node's process that a killed supervisor left behind.
 
         The process has received SIGTERM, but may still hold the node's folder and sockets, which a second process could
         not open.
         """
         with self._report_errors(f"cannot stop an earlier process of {child.name}"):
-            if (orphan := find_process(self._pid_file(child.name))) is None:
+            if (orphan := find_process_by_pid_file(self._pid_file(child.name))) is None:
                 return
             self._report(f"{child.name} of an earlier supervisor is still running and is stopped first")
             for number, timeout_s in ((signal.SIGTERM, self._config.timings.shutdown_s), (signal.SIGKILL, math.inf)):
                 orphan.send_signal(number)
-                if await exits_within(orphan, timeout_s):
+                if await wait_for_external_process_exit(orphan, timeout_s):
                     return
 
     async def _run_process_until_exit(self, child: SupervisedNode) -> ExitStatus:
@@ -601,7 +604,7 @@ class Supervisor:
                 sync_directory(self._run)
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._wait_until_ready, child, ready)
+                nursery.start_soon(self._wait_until_node_ready, child, ready)
                 with trio.CancelScope() as child.exit_wait_scope:
                     await wait_for_exit(child.process)
                 nursery.cancel_scope.cancel()
@@ -614,7 +617,7 @@ class Supervisor:
             with self._report_errors(f"cannot remove the pid file of {child.name}"):
                 remove_pid(pid_file)
 
-    async def _wait_until_ready(self, child: SupervisedNode, ready: int) -> None:
+    async def _wait_until_node_ready(self, child: SupervisedNode, ready: int) -> None:
         """Wait until a child signals readiness, and record that. This also satisfies earlier requests to start it."""
         await wait_readable(ready)
         if has_signalled_ready(ready):
@@ -624,7 +627,7 @@ class Supervisor:
             if not child.stopping.is_set() and not child.paused:
                 child.start_requested = trio.Event()
 
-    def _has_crashed(self, child: SupervisedNode) -> bool:
+    def _has_node_crashed(self, child: SupervisedNode) -> bool:
         """Return whether a child's last process exited abnormally, under this supervisor or the previous one."""
         if child.process is None:
             return self._follows_crash or os.path.lexists(self._pid_file(child.name))
@@ -634,7 +637,7 @@ class Supervisor:
         """Start a child's process, and return it with the pipe on which it signals readiness. Raises OSError on
         failure."""
         command = child.command
-        child.follows_crash = self._has_crashed(child)
+        child.follows_crash = self._has_node_crashed(child)
         variables = {CRASHED_VARIABLE: "1" if child.follows_crash else ""}
         export_host_roles(role_of(one.node) for one in self.children)
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)

@@ -68,7 +68,7 @@ WantedBy=multi-user.target
 """
 
 
-def cluster_unit(executable: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
+def cluster_systemd_unit(executable: str, folder: str, user: str, drives: Sequence[Path] = ()) -> str:
     """Return the text of the systemd unit that runs `trilith up` on a folder.
 
     The unit starts after the folders in `drives` are mounted, and can write to them even if they are in a home folder.
@@ -80,7 +80,7 @@ def cluster_unit(executable: str, folder: str, user: str, drives: Sequence[Path]
     outside = {one for one in drives if not one.is_relative_to(folder) and str(one).isprintable()}
     protected = sorted(one for one in outside if any(map(one.is_relative_to, SYSTEM_FOLDERS + HOME_FOLDERS)))
     text = _UNIT.replace("\n[Service]", f"{why}{after}\n[Service]")
-    return _fill_template(text, "object store", executable, ("up", folder), folder, user, writable=protected)
+    return _fill_unit_template(text, "object store", executable, ("up", folder), folder, user, writable=protected)
 
 
 def _mount_unit_name(point: Path) -> str:
@@ -89,16 +89,16 @@ def _mount_unit_name(point: Path) -> str:
     return f"{escaped.decode().replace('/', '-')}.mount"
 
 
-def edge_unit(executable: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
+def edge_systemd_unit(executable: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
     """Return the unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
     # The template's comments apply only to clusters.
     text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))
     text = text.replace("SystemCallArchitectures=", "RestrictSUIDSGID=yes\nSystemCallArchitectures=")
     capabilities = _LOW_PORTS_CAPABILITY if low_port else ""
-    return _fill_template(text, "edge", executable, ("edge", "run", folder, *options), folder, user, capabilities)
+    return _fill_unit_template(text, "edge", executable, ("edge", "run", folder, *options), folder, user, capabilities)
 
 
-def _fill_template(
+def _fill_unit_template(
     text: str,
     what: str,
     executable: str,

@@ -16,7 +16,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.local.endpoints import STARTING_FILE
 from cluster.twin_files import FORMAT_NAME
-from cluster.work_folder import INNER_NAME, is_supervised
+from cluster.work_folder import INNER_NAME, has_running_supervisor
 
 MINIO_NAME = ".minio.sys"
 _RUSTFS_NAME = ".rustfs.sys"
@@ -89,7 +89,7 @@ def refuse_minio_data(folders: Iterable[Path | str]) -> None:
     Raises Refused (FolderNotEmpty) for a drive of MinIO, and Refused (UnknownFormat) for a drive of RustFS.
     """
     for folder in map(Path, folders):
-        refuse_rustfs([] if has_cluster(folder) else [enclosing_minio_folder(folder)])
+        refuse_rustfs_folders([] if has_cluster(folder) else [enclosing_minio_folder(folder)])
         if os.path.exists((outer := enclosing_minio_folder(folder)) / MINIO_NAME) and not has_cluster(folder):
             advice = (
                 f"To take over that data, run `trilith server {outer}` with MinIO's other folders and its environment "
@@ -110,7 +110,7 @@ def find_hidden_clusters(folder: Path) -> list[Path]:
     return found
 
 
-def refuse_rustfs(folders: Iterable[Path]) -> None:
+def refuse_rustfs_folders(folders: Iterable[Path]) -> None:
     """Check that RustFS has not used any of the folders. Raises Refused (UnknownFormat) otherwise.
 
     RustFS copies MinIO's users and settings once, and then changes only its own copy. Importing MinIO's files would
@@ -131,13 +131,13 @@ def refuse_unfinished_takeover(config: Config) -> None:
 
     Raises Unavailable (TakingOver) otherwise.
     """
-    if not config.is_taking_over or COPYING_VARIABLE in os.environ:
+    if not config.is_minio_takeover_unfinished or COPYING_VARIABLE in os.environ:
         return
     outer = enclosing_minio_folder(Path(config.home))
     state = f"to continue it, run `trilith server {outer}` with MinIO's other folders and its environment variables"
     if os.path.exists(outer / JOURNAL_FILE):
         state += f". Keep {INNER_NAME}, which has the only copy of the moved objects"
-    if is_supervised(Path(config.base)):
+    if has_running_supervisor(Path(config.base)):
         with suppress(OSError):
             state = (config.path(config.run) / STARTING_FILE).read_text() or state
     raise Unavailable("TakingOver", f"the takeover of MinIO's data is not finished: {state}")

@@ -18,7 +18,7 @@ from typing import Any
 import tomlkit
 from tomlkit.items import Array, Null
 
-from cluster.config import dump_section, toml_tables_of, toml_value
+from cluster.config import dump_toml_section, toml_tables_of, toml_value
 
 
 def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
@@ -30,21 +30,21 @@ def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
         for name, value in wanted.items()
         if name not in document and (toml_tables_of(value) or value == [])
     }
-    _update_table(document, {name: value for name, value in wanted.items() if name not in pending})
+    _update_toml_table(document, {name: value for name, value in wanted.items() if name not in pending})
     written = {_section_key(section): section for section, _ in parts}
 
     def render_next_section(name: str) -> str:
         values = pending[name].pop(0)
-        if (section := written.get((name, _element_id(values)))) is None:
-            return dump_section(name, values, is_repeated=isinstance(wanted[name], list))
+        if (section := written.get((name, _array_element_id(values)))) is None:
+            return dump_toml_section(name, values, is_repeated=isinstance(wanted[name], list))
         parsed = tomlkit.parse(section)
-        _update_table(toml_tables_of(parsed[name])[0], values)
+        _update_toml_table(toml_tables_of(parsed[name])[0], values)
         return parsed.as_string()
 
     text = document.as_string() + gap
     for section, gap in parts:
         name, identity = _section_key(section)
-        if pending.get(name) and identity in map(_element_id, toml_tables_of(wanted[name])):
+        if pending.get(name) and identity in map(_array_element_id, toml_tables_of(wanted[name])):
             text += render_next_section(name) + gap  # may be a different section of that name, if the order has changed
         elif gap:
             text = f"{text.rstrip()}\n{gap}"
@@ -54,7 +54,7 @@ def edit_toml_text(text: str, wanted: dict[str, Any]) -> str:
     return text
 
 
-def _update_table(root: Any, wanted: dict[str, Any], *path: str) -> None:
+def _update_toml_table(root: Any, wanted: dict[str, Any], *path: str) -> None:
     """Update the tomlkit table at `path` to have the wanted values."""
     current = reduce(getitem, path, root).unwrap()
     for key in wanted | current:
@@ -64,7 +64,7 @@ def _update_table(root: Any, wanted: dict[str, Any], *path: str) -> None:
         elif wanted[key] == current.get(key):
             continue
         elif isinstance(item := table.get(key), dict):
-            _update_table(root, wanted[key], *path, key)
+            _update_toml_table(root, wanted[key], *path, key)
         elif isinstance(item, Array) and "\n" in item.as_string():
             table[key] = tomlkit.value(_format_multiline_array(item, wanted[key]))
         else:
@@ -73,17 +73,17 @@ def _update_table(root: Any, wanted: dict[str, Any], *path: str) -> None:
 
 def _format_multiline_array(array: Array, wanted: list[Any]) -> str:
     """Format the wanted array with one value per line. A removed value that has a comment is commented out."""
-    identities, lines = [_element_id(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
+    identities, lines = [_array_element_id(value) for value in wanted], [[f"{toml_value(value)},"] for value in wanted]
     removed, above = list[str](), list[str]()
     for row in array._value:  # tomlkit has no public access to the comments of an array
         comment = "" if row.comment is None else row.comment.trivia.comment
         if row.value is None or isinstance(row.value, Null):
             above += [comment] if comment else []
             continue
-        if (identity := _element_id(row.value.unwrap())) in identities:
+        if (identity := _array_element_id(row.value.unwrap())) in identities:
             at = identities.index(identity)
             if isinstance(row.value, dict):
-                _update_table(row.value, wanted[at])
+                _update_toml_table(row.value, wanted[at])
             identities[at], lines[at] = None, [*above, f"{row.value.as_string()},  {comment}".rstrip()]
         else:
             removed += [*above, f"# {toml_value(row.value.unwrap())},  {comment}"] if comment else above
@@ -91,14 +91,14 @@ def _format_multiline_array(array: Array, wanted: list[Any]) -> str:
     return "[\n" + "".join(f"  {line}\n" for group in (removed, *lines, above) for line in group) + "]"
 
 
-def _element_id(value: Any) -> object:
+def _array_element_id(value: Any) -> object:
     """Return the value that identifies an element within its array. Disks use their id, because they can be renamed."""
     return value.get("disk_id") or value.get("name") or value.get("issuer") if isinstance(value, dict) else value
 
 
 def _section_key(section: str) -> tuple[str, object]:
     [(name, value)] = tomllib.loads(section).items()
-    return name, _element_id(toml_tables_of(value)[0])
+    return name, _array_element_id(toml_tables_of(value)[0])
 
 
 def _split_sections(text: str) -> Iterator[tuple[str, str]]:

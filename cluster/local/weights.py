@@ -9,14 +9,14 @@ FIRST_WEIGHT = 100
 """The weight of a cluster's first disk, which sets the scale."""
 
 
-def drive_bytes(folder: Path) -> int:
+def file_system_size_bytes(folder: Path) -> int:
     """Return the size of the file system that contains or would contain a folder, or 0 if unknown. May block."""
     with suppress(OSError):
         return shutil.disk_usage(next(one for one in (folder, *folder.parents) if one.exists())).total
     return 0
 
 
-def weight_for_size(size: int, others: Iterable[tuple[int, int]]) -> int:
+def placement_weight_for_size(size: int, others: Iterable[tuple[int, int]]) -> int:
     """Return the placement weight for a disk of this size. `others` has the weight and size of each existing disk.
 
     The median ratio of weight to size is used, so a disk whose weight an operator has changed does not shift the scale.

@@ -79,7 +79,7 @@ class PeerCheck:
         """Return the newest registry that this host has. Each call does a `stat` of the file."""
         if (version := file_version(self._file)) != self._version:
             self._version = version
-            stored = self._read_file()
+            stored = self._read_registry_file()
             is_replaced = self._is_stored and stored.revision > 0
             if is_replaced or stored.revision >= self._registry.revision:
                 self._apply_registry(stored)
@@ -104,7 +104,7 @@ class PeerCheck:
     def admit(self, link: PeerConnection, key: NodeKey) -> None:
         """Admit a connection until its peer's key is revoked. Raises Refused (LockedOut) if the key is not trusted."""
         self.current_registry()
-        if not self._is_trusted(link, key):
+        if not self._is_peer_trusted(link, key):
             why = "was revoked" if self._registry.is_revoked(key) else "is not registered"
             raise Refused("LockedOut", f"the key of {key.name} {why} in this cluster")
         self._links[link] = key
@@ -112,7 +112,7 @@ class PeerCheck:
             self._witnesses |= {entry.host} - self._own_hosts
             self.may_be_stale = len(self._witnesses) < 2
 
-    def mark_possibly_stale(self, members: int) -> bool:
+    def mark_registry_possibly_stale(self, members: int) -> bool:
         """Treat the registry as possibly stale at process start, in a cluster of this many members.
 
         Returns whether this process may have missed the removal of a host.
@@ -160,16 +160,16 @@ class PeerCheck:
     def _apply_registry(self, registry: Registry) -> None:
         self._registry = registry
         for link, key in list(self._links.items()):
-            if not link.closed and not self._is_trusted(link, key):
+            if not link.closed and not self._is_peer_trusted(link, key):
                 _log.warning("peer_locked_out", peer=key.name)
                 link.close()
 
-    def _is_trusted(self, link: PeerConnection, key: NodeKey) -> bool:
-        if self._registry.admits(key):
+    def _is_peer_trusted(self, link: PeerConnection, key: NodeKey) -> bool:
+        if self._registry.trusts_key(key):
             return True
         return not self._registry.is_revoked(key) and _is_local(link) and key == read_node_key(self._folder, key.name)
 
-    def _read_file(self) -> Registry:
+    def _read_registry_file(self) -> Registry:
         empty = Registry(self._registry.cluster_id)
         try:
             found = decode_registry(self._file.read_bytes())
@@ -185,17 +185,17 @@ class PeerCheck:
     def _write_file(self, registry: Registry, forged: Registry | None) -> None:
         with open(self._folder / f"{FILE_NAME}.lock", "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if (stored := self._read_file()).revision < registry.revision or stored == forged:
+            if (stored := self._read_registry_file()).revision < registry.revision or stored == forged:
                 write_file(self._file, encode_registry(registry), 0o644)
 
 
-def peer_check_of(me: NodeIdentity) -> PeerCheck | None:
+def peer_check_for_node(me: NodeIdentity) -> PeerCheck | None:
     """Return the `PeerCheck` for a node's identity, or None if the node has no certificate."""
-    return None if me.files is None else peer_check_in(me.files.folder, me.cluster_id)
+    return None if me.files is None else peer_check_for_tls_folder(me.files.folder, me.cluster_id)
 
 
 @cache
-def peer_check_in(folder: Path, cluster_id: str) -> PeerCheck:
+def peer_check_for_tls_folder(folder: Path, cluster_id: str) -> PeerCheck:
     """Return this process's single `PeerCheck` for a `tls` folder."""
     return PeerCheck(folder, cluster_id)
 

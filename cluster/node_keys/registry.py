@@ -104,7 +104,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
         """Return whether the public key was revoked, under this name or another."""
         return any(entry.revoked and entry.key.public == key.public for entry in self.entries)
 
-    def admits(self, key: NodeKey) -> bool:
+    def trusts_key(self, key: NodeKey) -> bool:
         """Return whether a peer with this key is trusted."""
         return not self.is_revoked(key) and (not self.enforced or self.find(key) is not None)
 
@@ -155,7 +155,9 @@ def public_bytes(key: "PublicKeyTypes") -> bytes:
     return key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
-def with_keys_added(registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: RegistrySigner) -> Registry:
+def registry_with_keys_added(
+    registry: Registry, host: str, keys: Iterable[NodeKey], sponsor: RegistrySigner
+) -> Registry:
     """Return the registry with entries for those keys that are neither registered nor revoked.
 
     Above the size limit, the oldest revoked entries are dropped. Raises Refused (TooManyNodeKeys) if that is not
@@ -174,7 +176,7 @@ def with_keys_added(registry: Registry, host: str, keys: Iterable[NodeKey], spon
     return replace(registry, entries=tuple(entries))
 
 
-def with_host_keys_replaced(
+def registry_with_host_keys_replaced(
     registry: Registry, host: str, keys: Collection[NodeKey], sponsor: RegistrySigner
 ) -> Registry:
     """Return the registry with the keys that a host uses added, and with its earlier keys of the same nodes revoked.
@@ -192,7 +194,7 @@ def with_host_keys_replaced(
 
     entries = [
         replace(entry, host=host) if belongs_here(entry) else entry
-        for entry in with_keys_added(registry, host, keys, sponsor).entries
+        for entry in registry_with_keys_added(registry, host, keys, sponsor).entries
     ]
     used = {(one.key.name, one.key.role): one for one in entries if one.key in keys and not one.revoked}
 
@@ -209,7 +211,7 @@ def with_host_keys_replaced(
     return replace(registry, entries=tuple(entries))
 
 
-def with_host_address(
+def registry_with_host_address(
     registry: Registry, keys: Collection[NodeKey], previous_hosts: Collection[str], host: str
 ) -> Registry:
     """Return the registry with the host that uses these keys moved from one of its `previous_hosts` addresses to
@@ -219,7 +221,7 @@ def with_host_address(
     return replace(registry, entries=tuple(entries))
 
 
-def with_hosts_revoked(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
+def registry_with_hosts_revoked(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
     """Return the registry with all keys revoked for the hosts that have one of these addresses or chunk daemons.
 
     A node's name serves as the address of a key whose host is unknown. Nothing changes if the keys of these daemons
@@ -240,7 +242,7 @@ def may_replace_registry(known: Registry, offered: Registry, sender: NodeKey) ->
     # While the registry is not enforced, check only the sender, not the signature: this host may not yet have the key
     # of any node that signs registries.
     if not known.enforced:
-        return known.admits(sender) and sender.role != CHUNK_DAEMON
+        return known.trusts_key(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}
     for entry in offered.entries:
         if offered.sponsor in sponsors:

@@ -12,7 +12,7 @@ import trio
 from cluster.config import MEMBER, Config, MemberConfig, parse_address
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
-from cluster.node_keys.peer_check import peer_check_of
+from cluster.node_keys.peer_check import peer_check_for_node
 from cluster.rpc.handshake import connect
 
 CATCH_UP_S = 2.0
@@ -24,8 +24,8 @@ async def catch_up_key_registry(config: Config, me: NodeIdentity) -> None:
 
     Does nothing in a cluster that is too small to remove one host while another is down.
     """
-    check = peer_check_of(me)
-    if check is None or not check.mark_possibly_stale(len(config.member)):
+    check = peer_check_for_node(me)
+    if check is None or not check.mark_registry_possibly_stale(len(config.member)):
         return
 
     async def handshake_with(member: MemberConfig) -> None:

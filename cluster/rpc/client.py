@@ -20,7 +20,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
-from cluster.node_keys.peer_check import CHECK_S, PeerCheck, peer_check_of
+from cluster.node_keys.peer_check import CHECK_S, PeerCheck, peer_check_for_node
 from cluster.rpc.frames import (
     HEADER_BYTES,
     NO_TRACE,
@@ -31,7 +31,7 @@ from cluster.rpc.frames import (
     decode_error,
     encode,
     remaining_ms,
-    trace_bytes,
+    trace_id_to_bytes,
 )
 from cluster.rpc.handshake import connect, connection_lost_error
 from cluster.rpc.send_queue import SendQueue
@@ -110,7 +110,7 @@ class Channel:
         return trio.current_time() - session.heard_at if session is not None and session.calls else 0.0
 
     @property
-    def has_calls(self) -> bool:
+    def has_pending_calls(self) -> bool:
         """Whether any call is waiting for its response."""
         return self._session is not None and bool(self._session.calls)
 
@@ -127,14 +127,14 @@ class Channel:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Connect, and reconnect with backoff, until cancelled. Signals `task_status` before the first attempt."""
         task_status.started()
-        if (check := peer_check_of(self._me)) is None:
+        if (check := peer_check_for_node(self._me)) is None:
             await self._keep_connected()
             return
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._propagate_registry, check)
+            nursery.start_soon(self._propagate_key_registry, check)
             await self._keep_connected()
 
-    async def _propagate_registry(self, check: PeerCheck) -> None:
+    async def _propagate_key_registry(self, check: PeerCheck) -> None:
         """Send each new revision of the host's key registry to the peer, through the handshake of an extra
         connection."""
         passed = check.current_registry().revision
@@ -181,7 +181,7 @@ class Channel:
         try:
             resume = partial(trio.lowlevel.reschedule, trio.lowlevel.current_task())
             call = Call(self._connected_session(), deadline, resume)
-            call.send(method, body, trace_bytes(trace_id), space, file)
+            call.send(method, body, trace_id_to_bytes(trace_id), space, file)
         except TrilithError:
             await trio.lowlevel.checkpoint()
             raise
@@ -215,7 +215,7 @@ class Channel:
         returns.
         """
         call = Call(self._connected_session(), deadline, on_response)
-        call.send(method, body, trace_bytes(trace_id), space, file)
+        call.send(method, body, trace_id_to_bytes(trace_id), space, file)
         return call
 
     def _connected_session(self) -> "_Session":
@@ -225,7 +225,7 @@ class Channel:
             )
         return self._session
 
-    def post_nowait(self, method: int, body: bytes) -> bool:
+    def send_one_way_nowait(self, method: int, body: bytes) -> bool:
         """Send a one-way message. Returns False if it was dropped: too long, a full queue, or no connection."""
         session = self._session
         if (
@@ -242,13 +242,13 @@ class Channel:
         """Whether any frames are still waiting to be sent."""
         return self._session is not None and not self._session.queue.is_empty
 
-    def post_if_send_queue_empty(self, method: int, body: bytes) -> None:
+    def send_one_way_if_queue_empty(self, method: int, body: bytes) -> None:
         """Send a short one-way message, unless other frames are waiting.
 
         Another thread may call this while it keeps the event loop blocked.
         """
         if self._session is not None:
-            self._session.queue.send_if_empty(encode(Kind.ONE_WAY, method, 0, body))
+            self._session.queue.send_if_queue_empty(encode(Kind.ONE_WAY, method, 0, body))
 
     async def _connect_and_run(self) -> str:
         """Connect once, run the connection until it is lost, and return the reason."""
@@ -287,7 +287,7 @@ class _Session:
         self._next_deadline = inf
         self._alarm = trio.CancelScope()
 
-    def next_id(self) -> int:
+    def next_request_id(self) -> int:
         """Return a request id that no call in flight uses."""
         while True:
             self._last_id = (self._last_id + 1) % _REQUEST_IDS
@@ -375,7 +375,7 @@ class Call:
         refused = self._admission_error(others, len(body), ms)
         if refused is not None:
             raise refused
-        self._request_id = request_id = session.next_id()
+        self._request_id = request_id = session.next_request_id()
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
         if session.trace_contexts:
             frame = with_trace_context(frame, trace)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from cluster.errors import UNDECODABLE, TrilithError, WireError, from_wire
+from cluster.errors import UNDECODABLE, TrilithError, WireError, error_from_wire
 
 PROTOCOL_VERSION = 1
 """The protocol version in every frame. A HELLO frame states the range of versions that a node supports."""
@@ -178,7 +178,7 @@ class FrameParser:
                 self._needed = size + _LENGTH.size
 
 
-def trace_bytes(trace_id: str) -> bytes:
+def trace_id_to_bytes(trace_id: str) -> bytes:
     """Convert a trace id (16 hex digits, or empty) to the 8 bytes of a frame. Raises ValueError for other text."""
     if not trace_id:
         return NO_TRACE
@@ -188,7 +188,7 @@ def trace_bytes(trace_id: str) -> bytes:
     return trace
 
 
-def trace_text(trace: bytes) -> str:
+def trace_id_from_bytes(trace: bytes) -> str:
     """Convert a frame's trace bytes to a trace id of 16 hex digits, or to the empty string if there is none."""
     return trace.hex() if trace != NO_TRACE else ""
 
@@ -202,7 +202,7 @@ def remaining_ms(remaining_s: float) -> int:
     return int(remaining_s * 1000) + 1
 
 
-def deadline_at(ms: int, now: float) -> float:
+def deadline_from_remaining_ms(ms: int, now: float) -> float:
     """Return the absolute deadline of a frame that was received at `now` with `ms` milliseconds remaining."""
     return now + ms / 1000 if ms != REMAINING_MS_MAX else float("inf")
 
@@ -219,6 +219,6 @@ def encode_error(error: TrilithError) -> bytes:
 def decode_error(body: bytes) -> TrilithError:
     """Decode the body of an ERROR frame. Raises FrameError if it is malformed."""
     try:
-        return from_wire(_error_decoder.decode(body))
+        return error_from_wire(_error_decoder.decode(body))
     except UNDECODABLE as error:
         raise FrameError(f"error frame cannot be decoded: {error}") from error

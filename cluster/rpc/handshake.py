@@ -16,7 +16,7 @@ from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
 from cluster.limits import MIB, Timings
-from cluster.node_keys.peer_check import PeerCheck, decode_registry, encode_registry, peer_check_of
+from cluster.node_keys.peer_check import PeerCheck, decode_registry, encode_registry, peer_check_for_node
 from cluster.node_keys.registry import NodeKey, key_from_certificate, may_replace_registry
 from cluster.rpc.frames import (
     HEADER_BYTES,
@@ -187,7 +187,7 @@ class _KeyCheck:
     def __init__(self, connection: Connection, me: NodeIdentity, *, serves: bool = False) -> None:
         self._connection = connection
         self._serves = serves
-        self._check = None if connection.certificate is None else peer_check_of(me)
+        self._check = None if connection.certificate is None else peer_check_for_node(me)
         self._known = None if self._check is None else self._check.current_registry()
         self.revision = None if self._known is None else self._known.revision
 
@@ -197,7 +197,7 @@ class _KeyCheck:
         Raises Refused (LockedOut) if the key is not trusted.
         """
         if self._check is not None and (theirs.registry or 0) <= (self.revision or 0):
-            self._admit(self._check, key_from_certificate(self._connection.certificate or b""))
+            self._admit_peer_key(self._check, key_from_certificate(self._connection.certificate or b""))
 
     async def exchange_registry(self, theirs: Hello) -> None:
         """Send the key registry if ours is newer, or receive the peer's newer registry and then check the peer's key.
@@ -220,9 +220,9 @@ class _KeyCheck:
             raise FrameError(f"the key registry that {key.name} sent cannot be read: {error}") from error
         if is_taken:
             await self._check.adopt_registry(offered)
-        self._admit(self._check, key)
+        self._admit_peer_key(self._check, key)
 
-    def _admit(self, check: PeerCheck, key: NodeKey) -> None:
+    def _admit_peer_key(self, check: PeerCheck, key: NodeKey) -> None:
         check.admit(self._connection, key)
         if self._serves:
             check.require_third_host_confirmation(key)

@@ -17,7 +17,7 @@ from cluster.local.changes import POLL_S, wait_for_config_value
 from cluster.log import get_logger
 from cluster.ports import routable_host_of
 from cluster.rpc.server import Service, serve
-from cluster.rpc.sockets import local_socket_for
+from cluster.rpc.sockets import unix_socket_for_tcp_address
 from cluster.tasks import open_unwrapping_nursery
 
 _WILDCARDS = ("0.0.0.0", "::")  # noqa: S104 - only compared, never bound here
@@ -47,7 +47,7 @@ async def serve_node(
 async def _start_local_socket(
     nursery: trio.Nursery, service: Service, dialled: Address, me: NodeIdentity, config: Config
 ) -> None:
-    if (location := local_socket_for(dialled, me)) is not None:
+    if (location := unix_socket_for_tcp_address(dialled, me)) is not None:
         try:
             await nursery.start(serve, service, location, me, config.limits, config.timings)
         except (Refused, OSError) as error:  # without the Unix socket, processes on this host connect over TCP

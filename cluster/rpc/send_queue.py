@@ -94,7 +94,7 @@ class SendQueue:
         """Whether all frames have been handed to the kernel."""
         return not self.bytes and not self._connection.unsent and not self._space_freed
 
-    def send_if_empty(self, frame: bytes) -> None:
+    def send_if_queue_empty(self, frame: bytes) -> None:
         """Send a frame only if the queue is empty. Another thread may call this while it keeps the event loop
         blocked."""
         if self.is_empty:
@@ -107,7 +107,7 @@ class SendQueue:
         if self._rest is None and self._queued and self.broken is None:
             rest = self._take_batch()
             try:
-                self._record_sent(rest, self._connection.send_nowait(rest))
+                self._record_bytes_sent(rest, self._connection.send_nowait(rest))
             except trio.BrokenResourceError as error:
                 self.broken = error
         return self._rest is None and not self._queued and not self._connection.unsent and self.broken is None
@@ -148,7 +148,7 @@ class SendQueue:
         if rest is None:
             await self._connection.drain()
         else:
-            self._record_sent(rest, await self._connection.send_some(rest))
+            self._record_bytes_sent(rest, await self._connection.send_some(rest))
 
     def _take_batch(self) -> memoryview:
         """Remove the next batch of frames from the queue and return it. Its frames count as sent from now on."""
@@ -166,7 +166,7 @@ class SendQueue:
         self._rest = memoryview(batch)
         return self._rest
 
-    def _record_sent(self, rest: memoryview, size: int) -> None:
+    def _record_bytes_sent(self, rest: memoryview, size: int) -> None:
         """Update the queue after `size` bytes of a batch were sent."""
         self.bytes -= size
         self._rest = rest[size:] if size < len(rest) else None

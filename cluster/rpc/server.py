@@ -27,7 +27,7 @@ from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, U
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
-from cluster.node_keys.peer_check import peer_check_of
+from cluster.node_keys.peer_check import peer_check_for_node
 from cluster.rpc import trace_context
 from cluster.rpc.client import Channel
 from cluster.rpc.frames import (
@@ -36,10 +36,10 @@ from cluster.rpc.frames import (
     FrameError,
     FrameParser,
     Kind,
-    deadline_at,
+    deadline_from_remaining_ms,
     encode,
     encode_error,
-    trace_text,
+    trace_id_from_bytes,
 )
 from cluster.rpc.handshake import handshake_timeout_s, server_handshake
 from cluster.rpc.send_queue import SendQueue
@@ -99,7 +99,7 @@ class Request:
     @property
     def trace_id(self) -> str:
         """The request's trace id as 16 hex digits, or the empty string if it has none."""
-        return trace_text(self._trace)
+        return trace_id_from_bytes(self._trace)
 
     def decode_body[T](self, decode: Callable[[bytes], T], code: str = "BadRequest") -> T:
         """Decode the request body with `decode`. Raises Refused with `code` if the body is malformed."""
@@ -203,7 +203,7 @@ async def serve(
     """Serve RPC until cancelled, and pass the actual address to `task_status`. Raises the errors of `open_listener`."""
     async with open_listener(listen, me) as listener, trio.open_nursery() as nursery:
         task_status.started(listener.address)
-        if (check := peer_check_of(me)) is not None:
+        if (check := peer_check_for_node(me)) is not None:
             nursery.start_soon(check.watch)
         free_slots = trio.Semaphore(limits.rpc_connections_max)
         server = _Server(service, listener, me, limits, timings, free_slots)
@@ -267,7 +267,9 @@ class _Server:
                 frame = await stream.receive_request()
                 if frame is None:
                     return
-                request = Request(frame, deadline_at(frame.remaining_ms, trio.current_time()), peer, stream.context)
+                request = Request(
+                    frame, deadline_from_remaining_ms(frame.remaining_ms, trio.current_time()), peer, stream.context
+                )
                 stream.deadline = request.deadline
                 await self._run_transfer(request, stream)
         except TrilithError as error:
@@ -388,7 +390,7 @@ class _Session:
         if kind == Kind.REQUEST:
             if request_id in self.replies or request_id in self._tasks:
                 raise FrameError(f"request id {request_id} is in flight already")
-            request = Request(frame, deadline_at(frame.remaining_ms, now), self._peer, self._context)
+            request = Request(frame, deadline_from_remaining_ms(frame.remaining_ms, now), self._peer, self._context)
             self._context = b""
             if (files := self._connection.files) and method in self._service.with_file:
                 request.file = files.popleft()

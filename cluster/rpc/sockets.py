@@ -39,7 +39,7 @@ _UNKNOWN_CA_ERRORS = (19, 20)
 """OpenSSL's X509_V_ERR_SELF_SIGNED_CERT_IN_CHAIN and X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT_LOCALLY."""
 
 
-def local_socket_for(address: Address, me: NodeIdentity) -> UnixAddress | None:
+def unix_socket_for_tcp_address(address: Address, me: NodeIdentity) -> UnixAddress | None:
     """Return the Unix socket on which the node at this TCP address also listens if it is on this host, or None."""
     if me.run is None or not isinstance(address, TcpAddress) or not routable_host_of(address):
         return None
@@ -55,7 +55,7 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
     """
     if isinstance(address, UnixAddress):
         return await _dial_unix(address)
-    if (local := local_socket_for(address, me)) is not None:
+    if (local := unix_socket_for_tcp_address(address, me)) is not None:
         with suppress(Refused, Unavailable):
             return await _dial_unix(local)
     context = me.with_current_keys().client_context
@@ -63,14 +63,14 @@ async def dial(address: Address, peer: str, me: NodeIdentity) -> Connection:
         raise Refused("TlsRequired", f"cannot connect to {address} without TLS: node {me.name} has no certificate")
     try:
         connection = connection_from_stream(
-            await trio.open_tcp_stream(await _resolve_for_connect(address.host), address.port), context, peer
+            await trio.open_tcp_stream(await _resolve_host_for_connect(address.host), address.port), context, peer
         )
     except OSError as error:
         raise Unavailable("NotConnected", f"no connection to {peer} at {address}: {error}") from error
     return await _authenticate_tls(connection, peer)
 
 
-async def _resolve_for_connect(host: str) -> str:
+async def _resolve_host_for_connect(host: str) -> str:
     """Resolve a host name to its address. Raises OSError if it does not resolve.
 
     A name with several addresses is returned unchanged, so that trio tries them all, unless a second lookup would be

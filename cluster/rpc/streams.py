@@ -196,12 +196,12 @@ class Connection:
             except OSError as error:
                 raise trio.BrokenResourceError(str(error)) from error
 
-    async def receive_expected_into(self, view: memoryview) -> int:
+    async def receive_announced_bytes_into(self, view: memoryview) -> int:
         """Receive into `view`, which the peer is known to fill. Waits for many packets, to reduce wake-ups."""
         await self.wait_for_bytes(len(view))
         return await self.receive_into(view, waited=True)
 
-    async def receive_some_expected(self, announced: int, until: float) -> bytes:
+    async def receive_some_announced_bytes(self, announced: int, until: float) -> bytes:
         """Return some of the `announced` bytes that the peer is known to send, after letting them accumulate.
 
         Raises TooSlowError if no byte has arrived by `until`.
@@ -552,9 +552,13 @@ class TlsConnection(Connection):
     @override
     def _wait_readable(self) -> Awaitable[None]:
         complete_by = self._records.incomplete_since + self._record_s_max
-        return self._wait(trio.lowlevel.wait_readable) if complete_by == inf else self._wait_for_record(complete_by)
+        return (
+            self._wait(trio.lowlevel.wait_readable)
+            if complete_by == inf
+            else self._wait_for_rest_of_tls_record(complete_by)
+        )
 
-    async def _wait_for_record(self, complete_by: float) -> None:
+    async def _wait_for_rest_of_tls_record(self, complete_by: float) -> None:
         with trio.move_on_at(complete_by) as scope:
             await self._wait(trio.lowlevel.wait_readable)
         if scope.cancelled_caught:

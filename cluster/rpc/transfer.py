@@ -33,7 +33,7 @@ from cluster.rpc.frames import (
     encode_error,
     encode_header,
     remaining_ms,
-    trace_bytes,
+    trace_id_to_bytes,
 )
 from cluster.rpc.handshake import connect, connection_lost_error, handshake_timeout_s
 from cluster.rpc.streams import Connection
@@ -96,18 +96,18 @@ class TransferStream:
         self._reset_exchange(trio.current_time() + remaining_s)
         if remaining_s <= 0:
             raise self._stall_error()
-        ms, trace = remaining_ms(remaining_s), trace_bytes(trace_id)
+        ms, trace = remaining_ms(remaining_s), trace_id_to_bytes(trace_id)
         frame = encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space)
         if self._connection.trace_contexts:
             frame = trace_context.with_trace_context(frame, trace)
-        await self._send(frame, *self._data_piece(raw))
+        await self._send(frame, *self._build_data_frame(raw))
 
     async def send_raw(self, data: Buffer) -> None:
         """Send raw bytes. Piece sizes need not match those of the receiver."""
-        if piece := self._data_piece(data):
+        if piece := self._build_data_frame(data):
             await self._send(*piece)
 
-    def _data_piece(self, data: Buffer) -> tuple[bytes | memoryview, ...]:
+    def _build_data_frame(self, data: Buffer) -> tuple[bytes | memoryview, ...]:
         view = memoryview(data).cast("B")
         return (encode_header(Kind.DATA, 0, self._exchange, len(view)), view) if view else ()
 
@@ -169,7 +169,7 @@ class TransferStream:
     async def send_response(self, body: bytes, raw: Buffer = b"") -> None:
         """On the server, send the response, with `raw` bytes in the same system call. More raw bytes may follow."""
         self.responded = True
-        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._data_piece(raw))
+        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._build_data_frame(raw))
 
     async def send_error(self, error: TrilithError) -> None:
         """On the server, finish the exchange with an error."""
@@ -285,7 +285,7 @@ class TransferStream:
         if view:  # set up the timeout's cancel scope and switch tasks only if more bytes must be awaited
             with self._idle_timeout(first_s) as scope:
                 while view:
-                    size = await self._connection.receive_expected_into(view)
+                    size = await self._connection.receive_announced_bytes_into(view)
                     if size == 0:
                         raise trio.BrokenResourceError(f"{self.peer} closed the connection")
                     view = view[size:]
@@ -396,7 +396,7 @@ class TransferPool:
         while self._idle:
             self._idle.pop().close()
 
-    def close_unused(self) -> None:
+    def close_unused_connections(self) -> None:
         """Close the connections that have been idle for `IDLE_CONNECTION_S`, because a peer limits its total
         connections."""
         while self._idle and self._idle[0].used_at <= trio.current_time() - IDLE_CONNECTION_S:

@@ -51,7 +51,7 @@ class _RequestIdGenerator(IdGenerator):
         return self.request or random.getrandbits(64) or 1
 
     def generate_trace_id(self) -> int:
-        return trace_id_of(self.request)
+        return trace_id_for_request(self.request)
 
 
 class _OutboundTlsAdapter(requests.adapters.HTTPAdapter):
@@ -81,7 +81,7 @@ def _make_session() -> requests.Session:
     return session
 
 
-def trace_id_of(request: int) -> int:
+def trace_id_for_request(request: int) -> int:
     """Return the trace id for a request id.
 
     The request id is repeated, because other systems expect 128 bits and samplers use the last 64.

@@ -36,18 +36,20 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
     If tracing cannot work, this logs a warning and returns None. It is not an error, because the variables may be meant
     for other programs.
     """
-    switched_off = _variable_values("OTEL_SDK_DISABLED") == ["true"] or _variable_values("OTEL_TRACES_EXPORTER") == [
-        "none"
-    ]
+    switched_off = _environment_variable_values("OTEL_SDK_DISABLED") == ["true"] or _environment_variable_values(
+        "OTEL_TRACES_EXPORTER"
+    ) == ["none"]
     if switched_off or not any(os.environ.get(name) for name in VARIABLES):
         return None
     names = {"service.name": "trilith", "service.instance.id": node, "trilith.node": node, "trilith.role": role}
     try:
         _require_otlp_over_http()
-        ratio = None if _variable_values("OTEL_TRACES_SAMPLER") else _sampling_ratio()
+        ratio = None if _environment_variable_values("OTEL_TRACES_SAMPLER") else _sampling_ratio()
         from cluster.tracing.exporter import SpanExporter  # imported lazily, because the SDK uses several MiB of memory
 
-        return SpanExporter(names, ratio, joins="tracecontext" in _variable_values("OTEL_PROPAGATORS", "tracecontext"))
+        return SpanExporter(
+            names, ratio, joins="tracecontext" in _environment_variable_values("OTEL_PROPAGATORS", "tracecontext")
+        )
     except ImportError as error:
         _log.warning("not_traced", reason=f"{error}: install trilith[tracing], or unset {VARIABLES[0]}")
     except ValueError as error:  # the SDK also raises this for a variable with an invalid value
@@ -55,15 +57,15 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
     return None
 
 
-def _variable_values(variable: str, default: str = "") -> list[str]:
+def _environment_variable_values(variable: str, default: str = "") -> list[str]:
     """Return the list of values in an environment variable, in lower case. An empty variable counts as unset."""
     return (os.environ.get(variable) or default).lower().replace(",", " ").split()
 
 
 def _require_otlp_over_http() -> None:
-    if "otlp" not in _variable_values("OTEL_TRACES_EXPORTER", "otlp"):
+    if "otlp" not in _environment_variable_values("OTEL_TRACES_EXPORTER", "otlp"):
         raise ValueError("OTEL_TRACES_EXPORTER does not include otlp, which is the only supported exporter")
-    protocol = _variable_values("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _variable_values(
+    protocol = _environment_variable_values("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _environment_variable_values(
         "OTEL_EXPORTER_OTLP_PROTOCOL", _PROTOCOL
     )
     if protocol != [_PROTOCOL]:
@@ -78,7 +80,7 @@ def _sampling_ratio() -> float:
     raise ValueError(f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
 
 
-def with_tracing(service: Service, spans: "SpanExporter | None") -> Service:
+def wrap_service_with_tracing(service: Service, spans: "SpanExporter | None") -> Service:
     """Wrap a service so that it exports a span for each call that is part of a traced request."""
     if spans is None:
         return service

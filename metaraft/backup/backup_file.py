@@ -166,7 +166,7 @@ def encode_host_settings_section(packed: bytes) -> bytes:
     return bytes(-len(data) % FOOTER_BYTES) + data
 
 
-def read_setup(file: Path) -> bytes:
+def read_packed_host_settings(file: Path) -> bytes:
     """Return the host's packed settings from a backup file, or empty bytes if it has none.
 
     Raises the same errors as `read_manifest`.

@@ -95,7 +95,7 @@ class BackupServer:
         try:
             with self._choose_work_folder() as folder:
                 self._file = Path(folder, BACKUP_FILE)
-                snapshot = await self._copy_and_send(stream)
+                snapshot = await self._copy_database_and_send(stream)
         # An OSError can only come from the snapshot's file, because the database is read through a memory map.
         except OSError as error:
             _log.warning("snapshot_failed", reason=str(error))
@@ -123,26 +123,26 @@ class BackupServer:
             else source.store.tree_bytes
         )
 
-    async def _copy_and_send(self, stream: TransferStream) -> SnapshotInfo:
+    async def _copy_database_and_send(self, stream: TransferStream) -> SnapshotInfo:
         source, file = self._source, self._file
         try:
             await stream.send_response(b"")
             await in_thread(require_free_space, file.parent, self._snapshot_size_estimate())
             if isinstance(source, InMemoryPreview):
-                snapshot = await self._create_with_progress(
-                    stream, partial(in_thread, _create_from_preview, source.make_copy_function(), file)
+                snapshot = await self._create_snapshot_with_progress(
+                    stream, partial(in_thread, _create_snapshot_from_preview, source.make_copy_function(), file)
                 )
                 await self._send_snapshot_file(stream, snapshot)
                 return snapshot
             with source.begin_copy("a backup") as copy:
                 await in_thread(file.touch, 0o600)
-                snapshot = await self._create_with_progress(stream, partial(copy.write_to_file, file))
-                await self._send_snapshot_file(stream, snapshot, copy.begin_step("send", snapshot.size))
+                snapshot = await self._create_snapshot_with_progress(stream, partial(copy.write_to_file, file))
+                await self._send_snapshot_file(stream, snapshot, copy.begin_progress_step("send", snapshot.size))
             return snapshot
         finally:
             await _release_file_in_thread(partial(file.unlink, missing_ok=True))
 
-    async def _create_with_progress(
+    async def _create_snapshot_with_progress(
         self, stream: TransferStream, create: Callable[[], Awaitable[SnapshotInfo]]
     ) -> SnapshotInfo:
         """Create the snapshot while sending progress records. Raises the stream's error if the client disconnects."""
@@ -183,7 +183,7 @@ class BackupServer:
             await _release_file_in_thread(partial(os.close, descriptor))
 
 
-def _create_from_preview(copy: Callable[[Path], DatabaseIdentity], file: Path) -> SnapshotInfo:
+def _create_snapshot_from_preview(copy: Callable[[Path], DatabaseIdentity], file: Path) -> SnapshotInfo:
     stored, hasher = copy(file), blake3()
     with file.open("rb") as opened:
         while piece := opened.read(_PIECE_BYTES):

@@ -39,13 +39,13 @@ from metaraft.backup.backup_file import read_manifest, verify_database_hash
 from metaraft.protocol.feed import FeedGap
 from metaraft.protocol.model import DEFAULT_SPACE, UnderReplicated
 from metaraft.protocol.replication import LINK_VERIFICATION_LEVEL, AncestorCluster, Verification
-from metaraft.rows.backups import all_backups, put_backup
+from metaraft.rows.backups import all_backup_records, put_backup_record
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import feeds_from_bucket_id, put_subscription, subscriptions_of
 from metaraft.rows.lookups import all_disks, read_cluster_state
 from metaraft.rows.node_keys import delete_host_trust_rows
 from metaraft.rows.pause import PAUSE_KEY
-from metaraft.rows.replication import add_ancestor_cluster, all_links, replace_verification
+from metaraft.rows.replication import add_ancestor_cluster, all_replication_links, replace_verification
 from metaraft.rows.schema import (
     LEASE_KEY,
     STATE_KEY,
@@ -140,8 +140,8 @@ def _reset_rows_without_disks(rows: Rows) -> None:
 
 
 def _clear_running_and_failed_backups(rows: Rows, space: int) -> None:
-    for record in all_backups(rows, space):
-        put_backup(rows, space, replace(record, running=None, failed=None, failures=0))
+    for record in all_backup_records(rows, space):
+        put_backup_record(rows, space, replace(record, running=None, failed=None, failures=0))
 
 
 def mark_subscription_gaps(rows: Rows, space: int, backup_ms: int) -> None:
@@ -163,7 +163,7 @@ def _prepare_replication_after_restore(rows: Rows, space: int, revision: int) ->
         add_ancestor_cluster(
             rows, space, AncestorCluster(msgspec.msgpack.decode(row, type=DatabaseFormat).cluster_id, revision)
         )
-    for link in all_links(rows, space):
+    for link in all_replication_links(rows, space):
         if not link.removed and (state := read_cluster_state(rows)).level >= LINK_VERIFICATION_LEVEL:
             begun = Verification(revision, state.date_ms, cause="this cluster was restored")
             replace_verification(rows, space, link, begun)

@@ -123,7 +123,7 @@ def save_backup(
             MetaCalls(client, config.timings), destination, lambda _run: write(), full=False
         )
 
-    with _open_partial(partial) as descriptor:
+    with _open_partial_backup_file(partial) as descriptor:
         return trio.run(run_with_background_task, client.run, write_recorded if records else write)
 
 
@@ -137,7 +137,7 @@ def _rename_to_final_name(partial: Path, file: Path, replace: bool) -> None:
 
 
 @contextlib.contextmanager
-def _open_partial(partial: Path) -> Iterator[int]:
+def _open_partial_backup_file(partial: Path) -> Iterator[int]:
     """Open and lock the backup's temporary file. On exit, delete the file unless it has been renamed."""
     descriptor = lock_file(partial, busy=Refused("SaveUnderWay", f"another process is writing {partial}"))
     try:
@@ -184,7 +184,7 @@ class _BackupDownload:
                     snapshot = await download_snapshot(
                         pool, member.name, at_least, self.descriptor, self.watcher, setup
                     )
-                    return await trio.to_thread.run_sync(self._finalize_and_verify, snapshot, at_least)
+                    return await trio.to_thread.run_sync(self._finalize_and_verify_backup, snapshot, at_least)
                 except NoLocalSpace:
                     raise
                 except TrilithError as error:
@@ -210,7 +210,7 @@ class _BackupDownload:
         there.sort(key=lambda status: (status.role == "leader", -status.applied))
         return [members[status.slot] for status in there]
 
-    def _finalize_and_verify(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
+    def _finalize_and_verify_backup(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
         """Verify the received rows, append the footer, and verify the entire backup file by reading it back."""
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
             raise invalid_snapshot_error(
@@ -240,7 +240,7 @@ async def download_snapshot(
             await stream.send_request(Method.BACKUP, encode(BackupRequest(at_least)), remaining_s=float("inf"))
             await stream.receive_response()
             watcher.begin_step(f"creating a snapshot on {name}", None)
-            snapshot = await _receive_info(stream, name, watcher.add_progress)
+            snapshot = await _receive_snapshot_info(stream, name, watcher.add_progress)
             _require_free_space(descriptor, snapshot.size + len(setup))
             watcher.begin_step(f"downloading from {name}", snapshot.size + len(setup))
             os.ftruncate(descriptor, 0)
@@ -257,7 +257,9 @@ async def download_snapshot(
     return msgspec.structs.replace(snapshot, size=sink.size, blake3=sink.blake3)
 
 
-async def _receive_info(stream: TransferStream, name: str, on_progress: Callable[[int], object]) -> SnapshotInfo:
+async def _receive_snapshot_info(
+    stream: TransferStream, name: str, on_progress: Callable[[int], object]
+) -> SnapshotInfo:
     seen = 0
     while (
         size := PROGRESS_RECORD.unpack(await _receive_exactly(stream, PROGRESS_RECORD.size))[0]

@@ -8,11 +8,16 @@ from metaraft.protocol.model import Bucket, DeleteMarker, Usage, Version
 from metaraft.rows.bucket_snapshots.snapshots import (
     find_snapshot_by_label,
     is_needed_by_snapshot,
-    snapshot_span,
+    snapshot_range_with_version,
     snapshots_of,
 )
-from metaraft.rows.bucket_snapshots.timeline import Timeline, timeline_of
-from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, ended_index_key, preserved_usage_key
+from metaraft.rows.bucket_snapshots.timeline import Timeline, read_bucket_timeline
+from metaraft.rows.bucket_snapshots.versions import (
+    REVISION_BYTES,
+    decode_usage,
+    end_revision_index_key,
+    preserved_usage_key,
+)
 from metaraft.rows.lookups import decode_bucket, decode_version, rows_with_prefix
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, bucket_key, kind_prefix, prefix_range_end, space_key
 
@@ -54,14 +59,14 @@ def bucket_ids_with_rows(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
 
 
 def _find_bucket_errors(rows: Reader, bucket: Bucket) -> Iterator[str]:
-    snapshots, timeline = snapshots_of(rows, bucket), timeline_of(rows, bucket)
+    snapshots, timeline = snapshots_of(rows, bucket), read_bucket_timeline(rows, bucket)
     revisions = [one.revision for one in snapshots]
     if (bucket.snapshot, timeline.snapshots) != (max(revisions, default=0), len(snapshots)):
         yield (
             f"the bucket has {len(snapshots)} snapshots, but its recorded snapshot count or newest snapshot is "
             "different"
         )
-    if not _has_matching_labels(rows, bucket, snapshots):
+    if not _label_index_matches_snapshots(rows, bucket, snapshots):
         yield "the index of snapshot labels does not match the snapshots"
     if bool(bucket.history_ms) != bool(timeline.eras):
         yield "the bucket's settings and its history records disagree on whether history is enabled"
@@ -70,11 +75,11 @@ def _find_bucket_errors(rows: Reader, bucket: Bucket) -> Iterator[str]:
     objects: Counter[bytes] = Counter()
     indexed = 0
     for row_key, ended, version in _iter_preserved_rows(rows, bucket):
-        is_indexed = rows.get(ended_index_key(bucket, row_key, ended)) == row_key
+        is_indexed = rows.get(end_revision_index_key(bucket, row_key, ended)) == row_key
         indexed += is_indexed
         faults["preserved records that are missing from the cleanup index"] += not is_indexed
         faults["preserved records that no snapshot needs and that will never be freed"] += not (
-            _is_pending_cleanup(timeline, ended) or is_needed_by_snapshot(rows, revisions, row_key, ended)
+            _is_revision_pending_cleanup(timeline, ended) or is_needed_by_snapshot(rows, revisions, row_key, ended)
         )
         faults["versions that are recorded as both deleted and live"] += (
             rows.get(kind_prefix(Kind.VERSION) + row_key[1:]) is not None
@@ -82,7 +87,7 @@ def _find_bucket_errors(rows: Reader, bucket: Bucket) -> Iterator[str]:
         if version is not None and not isinstance(version.body, DeleteMarker):
             for key in {
                 preserved_usage_key(bucket),
-                preserved_usage_key(bucket, *snapshot_span(revisions, version.revision, ended) or ()),
+                preserved_usage_key(bucket, *snapshot_range_with_version(revisions, version.revision, ended) or ()),
             }:
                 sizes[key] += version.size
                 objects[key] += 1
@@ -95,12 +100,12 @@ def _find_bucket_errors(rows: Reader, bucket: Bucket) -> Iterator[str]:
         yield "the recorded space usage of the snapshots does not match their preserved versions"
 
 
-def _has_matching_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]) -> bool:
+def _label_index_matches_snapshots(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]) -> bool:
     count = sum(1 for _ in _scan_bucket_rows(rows, bucket, Kind.LABEL))
     return count == len(snapshots) and all(find_snapshot_by_label(rows, bucket, one.label) == one for one in snapshots)
 
 
-def _is_pending_cleanup(timeline: Timeline, ended: int) -> bool:
+def _is_revision_pending_cleanup(timeline: Timeline, ended: int) -> bool:
     """Return whether the cleanup of preserved rows has yet to examine the rows that were preserved at the revision
     `ended`."""
     after, through = timeline.sweep or (0, 0)

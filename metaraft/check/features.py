@@ -10,9 +10,9 @@ from itertools import chain, combinations
 
 from metaraft.protocol.model import StorageClass
 from metaraft.rows import replication as stored
-from metaraft.rows.backups import all_backups, backup_key, fail_abandoned_run
+from metaraft.rows.backups import all_backup_records, backup_record_key, fail_abandoned_run
 from metaraft.rows.bucket_snapshots.versions import find_live_or_preserved_row
-from metaraft.rows.classes import all_classes
+from metaraft.rows.classes import all_storage_classes
 from metaraft.rows.inventory import inventories_of, inventory_due_key, inventory_key, report_file_key
 from metaraft.rows.lookups import (
     decode_bucket,
@@ -29,11 +29,11 @@ from metaraft.rows.schema import (
     VERSION_HEAD_BYTES,
     Kind,
     Reader,
-    assembly_key,
     object_key_of,
     prefix_range_end,
     space_key,
     unreferenced_chunk_key,
+    upload_assembly_key,
     version_key,
     versions_prefix,
 )
@@ -53,7 +53,7 @@ def find_rewrite_errors(rows: Reader, space: int) -> Iterator[str]:
         name = f"{object_key_of(key)!r} in the bucket with id {bucket_id}"
         if find_live_or_preserved_row(rows, key) is None:
             yield f"a version of {name} is queued for a rewrite, but does not exist"
-        if queued.draft is not None and rows.get(assembly_key(space, queued.draft.upload_id)) is None:
+        if queued.draft is not None and rows.get(upload_assembly_key(space, queued.draft.upload_id)) is None:
             yield f"the unfinished rewrite of {name} is missing the metadata record of its parts (ASSEMBLY row)"
         counted = (1, queued.size, 0 if queued.draft is None else queued.draft.staged_bytes, bool(queued.error))
         differences.update({(bucket_id, one): count for one, count in zip(_REWRITE_TOTAL_FIELDS, counted, strict=True)})
@@ -70,15 +70,15 @@ def find_rewrite_errors(rows: Reader, space: int) -> Iterator[str]:
 def find_backup_errors(rows: Reader, space: int) -> Iterator[str]:
     """Yield a message for each inconsistent backup record, and for each running full backup that needs a chunk which is
     marked as garbage."""
-    for record in all_backups(rows, space):
+    for record in all_backup_records(rows, space):
         name, run = record.destination, fail_abandoned_run(record, read_cluster_state(rows)).running
-        if rows.get(backup_key(space, name)) is None or (record.failed is None) != (record.failures == 0):
+        if rows.get(backup_record_key(space, name)) is None or (record.failed is None) != (record.failures == 0):
             yield f"the record of the backups to {name!r} is stored under the wrong key, or has a wrong failure count"
-        if run is not None and run.full and _has_garbage_since(rows, space, run.revision):
+        if run is not None and run.full and _has_garbage_chunk_since_revision(rows, space, run.revision):
             yield f"the running backup to {name!r} needs a chunk that is already marked for garbage collection"
 
 
-def _has_garbage_since(rows: Reader, space: int, revision: int) -> bool:
+def _has_garbage_chunk_since_revision(rows: Reader, space: int, revision: int) -> bool:
     held = rows.scan(unreferenced_chunk_key(space, revision, b"", b""), prefix_range_end(space_key(space, Kind.ZERO)))
     chunks = (rows.get(space_key(space, Kind.CHUNK) + key[-SCHEME_BYTES - CHUNK_ID_BYTES :]) for key, _ in held)
     return any(row is not None and decode_chunk(row).garbage for row in chunks)
@@ -86,7 +86,7 @@ def _has_garbage_since(rows: Reader, space: int, revision: int) -> bool:
 
 def find_storage_class_errors(rows: Reader, space: int) -> Iterator[str]:
     """Yield a message for each storage class whose counters do not match its versions and uploads."""
-    defined = {one.storage_class: (one.bytes, one.objects, one.uploads) for one in all_classes(rows).values()}
+    defined = {one.storage_class: (one.bytes, one.objects, one.uploads) for one in all_storage_classes(rows).values()}
     if not defined:  # avoids scanning all versions in a cluster without storage classes
         return
     size, objects, uploads = (Counter[StorageClass | None]() for _ in range(3))
@@ -125,9 +125,9 @@ def find_inventory_errors(rows: Reader, space: int) -> Iterator[str]:
         )
 
 
-def find_backlog_errors(rows: Reader, space: int) -> Iterator[str]:
+def find_replication_backlog_errors(rows: Reader, space: int) -> Iterator[str]:
     """Yield a message for each replication link whose backlog does not match its counters or the bucket's versions."""
-    for link in stored.all_links(rows, space):
+    for link in stored.all_replication_links(rows, space):
         if link.removed:
             continue
         start = stored.backlog_prefix(space, link.link_id, b"k")

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from metaraft.check.bucket_snapshots import bucket_ids_with_rows
 from metaraft.protocol.feed import Feed
-from metaraft.rows.feeds import changes_after, decode_change, feeds_from_bucket_id, subscriptions_of
+from metaraft.rows.feeds import decode_change, feed_changes_after_cursor, feeds_from_bucket_id, subscriptions_of
 from metaraft.rows.lookups import decode_bucket, rows_with_prefix
 from metaraft.rows.schema import Kind, Reader, space_key
 
@@ -39,7 +39,7 @@ def find_errors_in_feed(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
         if one.progress.cursor < feed.floor:
             yield f"is missing changes that its subscription {one.name} has not received yet"
     expected = None
-    for key, value in changes_after(rows, space, feed.bucket_id, 0):
+    for key, value in feed_changes_after_cursor(rows, space, feed.bucket_id, 0):
         change = decode_change(value)
         if expected not in (None, (change.number, change.offset)):
             yield f"is missing a change before revision {change.revision}"

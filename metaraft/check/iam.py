@@ -20,12 +20,12 @@ from metaraft.rows.access import (
     decode_profile,
     decode_role,
     decode_user,
+    entity_id_of,
+    entity_kind_of,
+    entity_members_prefix,
     entity_name_key,
     entity_reference,
-    id_of,
     inline_policies_prefix,
-    kind_of,
-    members_prefix,
     policy_document_key,
     policy_use_key,
 )
@@ -103,11 +103,11 @@ class _ExpectedIndexRows:
             if entity.email:
                 self.rows[user_email_key(entity.email)] = _encode(entity.name)
             for group_id in entity.groups:
-                self.rows[members_prefix(group_id) + entity.canonical_id.encode()] = b""
+                self.rows[entity_members_prefix(group_id) + entity.canonical_id.encode()] = b""
         if entity.account:
-            self.rows[entity_name_key(entity_reference(entity))] = _encode(id_of(entity))
+            self.rows[entity_name_key(entity_reference(entity))] = _encode(entity_id_of(entity))
             counts = self._accounts.setdefault(entity.account, AccountCounts())
-            setattr(counts, kind_of(entity), getattr(counts, kind_of(entity)) + 1)
+            setattr(counts, entity_kind_of(entity), getattr(counts, entity_kind_of(entity)) + 1)
             self.rows[account_key(entity.account)] = encode_row(counts)
         if isinstance(entity, ManagedPolicy):
             self._policies.append(entity)
@@ -116,7 +116,7 @@ class _ExpectedIndexRows:
         if isinstance(entity, InstanceProfile):
             if entity.role:
                 role_id = self._role_ids.get((entity.account, entity.role), "")
-                self.rows[members_prefix(role_id) + entity.profile_id.encode()] = b""
+                self.rows[entity_members_prefix(role_id) + entity.profile_id.encode()] = b""
             return
         if isinstance(entity, Role):
             self._role_ids[entity.account, entity.name] = entity.role_id

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from metaraft.protocol.check import NamedKeyFindings
 from metaraft.protocol.model import Upload, Version
 from metaraft.rows.lookups import decode_upload, decode_version, rows_with_prefix
-from metaraft.rows.named_keys import ENCRYPTABLE_KINDS, describe_keyless_object, iter_named_keys_with_uses
+from metaraft.rows.named_keys import ENCRYPTABLE_KINDS, describe_object_with_missing_key, iter_named_keys_with_uses
 from metaraft.rows.schema import Kind, Reader, space_key
 
 KEYLESS_LISTED_MAX = 100_000
@@ -18,7 +18,7 @@ KEYLESS_LISTED_MAX = 100_000
 _USE_COUNT_FIELDS = ("versions", "uploads", "held", "retained")
 
 
-def compare_key_uses(rows: Reader, space: int) -> NamedKeyFindings:
+def verify_named_key_use_counts(rows: Reader, space: int) -> NamedKeyFindings:
     """Recount the uses of all named keys. Returns the stored counts that are wrong, and the objects whose key is
     missing."""
     listed = list(iter_named_keys_with_uses(rows))
@@ -37,10 +37,10 @@ def compare_key_uses(rows: Reader, space: int) -> NamedKeyFindings:
         found.update(
             (*version, what) for what in _use_counter_names(row, uses[version].until_ms if version in uses else 0)
         )
-        if wrapped.name not in keys or keys[wrapped.name].wrapping_version(wrapped) is None:
+        if wrapped.name not in keys or keys[wrapped.name].version_that_wrapped_key(wrapped) is None:
             findings.keyless_count += 1
             if len(findings.keyless) < KEYLESS_LISTED_MAX:
-                findings.keyless.append(describe_keyless_object(rows, row_key, row, wrapped.name))
+                findings.keyless.append(describe_object_with_missing_key(rows, row_key, row, wrapped.name))
     for count in sorted(stored.keys() | found.keys()):
         if stored[count] != found[count]:
             name, _, number, what = count

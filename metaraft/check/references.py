@@ -18,17 +18,17 @@ from itertools import batched, chain
 
 from metaraft.check.bucket_snapshots import find_snapshot_errors
 from metaraft.check.features import (
-    find_backlog_errors,
     find_backup_errors,
     find_inventory_errors,
     find_overlapping_steward_assignments,
+    find_replication_backlog_errors,
     find_rewrite_errors,
     find_storage_class_errors,
     find_version_id_errors,
 )
 from metaraft.check.feeds import find_feed_errors
 from metaraft.check.iam import find_iam_errors
-from metaraft.check.named_keys import compare_key_uses
+from metaraft.check.named_keys import verify_named_key_use_counts
 from metaraft.protocol.check import ChunkRefcountMismatch, UsageMismatch, WrongCounters
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.rows.lookups import (
@@ -73,19 +73,19 @@ def find_wrong_counters(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounte
     wrong."""
     usage = _UsageSums()
     sums: Counter[bytes] = Counter()
-    for scheme_and_id in _iter_references(rows, space, usage):
+    for scheme_and_id in _iter_chunk_references(rows, space, usage):
         sums[scheme_and_id[:_GROUP_BYTES]] -= _chunk_weight(scheme_and_id)
     chunks = 0
-    for scheme_and_id, count in _iter_stored_counts(rows, space):
+    for scheme_and_id, count in _iter_stored_reference_counts(rows, space):
         sums[scheme_and_id[:_GROUP_BYTES]] += count * _chunk_weight(scheme_and_id)
         chunks += 1
     wrong = sorted(group for group, total in sums.items() if total)
     found = WrongCounters(0, [], list(usage.find_usage_errors(rows, space)), list(find_iam_errors(rows)))
-    found.named_keys = compare_key_uses(rows, space)
-    found.savings += usage.find_saving_errors(rows, space)
+    found.named_keys = verify_named_key_use_counts(rows, space)
+    found.savings += usage.find_compression_saving_errors(rows, space)
     found.quotas += find_quota_errors(rows, space)
     found.feeds += find_feed_errors(rows, space)
-    found.replication += find_backlog_errors(rows, space)
+    found.replication += find_replication_backlog_errors(rows, space)
     found.lifecycle += _find_lifecycle_errors(rows, space)
     found.classes += find_storage_class_errors(rows, space)
     found.rewrites += find_rewrite_errors(rows, space)
@@ -121,11 +121,11 @@ def _chunk_weight(scheme_and_id: bytes) -> int:
 def _recount_chunks_in_groups(rows: Reader, space: int, groups: frozenset[bytes]) -> Iterator[ChunkRefcountMismatch]:
     """Count the references of each chunk in these groups, and yield the chunks whose stored count is wrong."""
     found = Counter(
-        scheme_and_id for scheme_and_id in _iter_references(rows, space) if scheme_and_id[:_GROUP_BYTES] in groups
+        scheme_and_id for scheme_and_id in _iter_chunk_references(rows, space) if scheme_and_id[:_GROUP_BYTES] in groups
     )
     stored = {
         scheme_and_id: count
-        for scheme_and_id, count in _iter_stored_counts(rows, space)
+        for scheme_and_id, count in _iter_stored_reference_counts(rows, space)
         if scheme_and_id[:_GROUP_BYTES] in groups
     }
     for scheme_and_id in sorted(found.keys() | stored.keys()):
@@ -141,7 +141,7 @@ def _scan_space_rows(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[byt
     return rows_with_prefix(rows, space_key(space, kind))
 
 
-def _iter_stored_counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
+def _iter_stored_reference_counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
     """Yield the scheme and id, encoded as in the row key, and the stored reference count of each chunk, fragment and
     stripe."""
     for key, value in _scan_space_rows(rows, space, Kind.CHUNK):
@@ -150,7 +150,7 @@ def _iter_stored_counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]
         yield key[_SPACE_PREFIX_BYTES:], decode_stripe(value).count
 
 
-def _iter_references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
+def _iter_chunk_references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
     """Yield the encoded scheme and id of the referenced chunk, once for each reference. Also add the live versions to
     `usage`."""
     for key, value in chain(_scan_space_rows(rows, space, Kind.VERSION), _scan_space_rows(rows, space, Kind.PAST)):
@@ -199,7 +199,7 @@ class _UsageSums:
                 {int.from_bytes(key[_SPACE_PREFIX_BYTES:VERSION_HEAD_BYTES]): saved_bytes, None: saved_bytes}
             )
 
-    def find_saving_errors(self, rows: Reader, space: int) -> Iterator[str]:
+    def find_compression_saving_errors(self, rows: Reader, space: int) -> Iterator[str]:
         """Yield a message for each stored count of compression savings that differs from the computed total."""
         errors = Counter({key: decode_usage(value).bytes for key, value in _scan_space_rows(rows, space, Kind.SAVING)})
         errors.subtract({compression_saving_key(space, bucket_id): saved for bucket_id, saved in self._saved.items()})

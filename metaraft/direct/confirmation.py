@@ -99,7 +99,7 @@ class LeaderConfirmation:
         self._awaited = 0
         self._paused_until = -inf
 
-    def join_round(self, leader: Channel, query: bytes | None = None) -> tuple[LeaderCheckRound, int]:
+    def join_leader_check_round(self, leader: Channel, query: bytes | None = None) -> tuple[LeaderCheckRound, int]:
         """Join a leader check (a round) that begins after this call, and return the round and the position of the
         encoded `query` in it.
 

@@ -150,7 +150,7 @@ def encode_key_bitmap(keys: int) -> bytes:
     return keys.to_bytes(_KEY_BYTES, "little")
 
 
-def _may_lack_write_to(notice: Notice, key: str) -> bool:
+def _may_lack_write_to_key(notice: Notice, key: str) -> bool:
     """Return whether a write to this key, in any bucket, may be committed but missing from the database of the member
     that published `notice`."""
     byte, bit = divmod(_key_bit_position(key), 8)
@@ -216,7 +216,7 @@ def confirmed_read_index(notices: Sequence[Notice | None], not_before: float) ->
     return None if position is None or (leader := notices[position]) is None else leader.commit
 
 
-def has_applied(notice: Notice | None, index: int) -> bool:
+def has_member_applied_index(notice: Notice | None, index: int) -> bool:
     """Return whether the member that published `notice` has applied the read index `index`, so that its database may be
     read."""
     return notice is not None and notice.applied >= index
@@ -226,7 +226,7 @@ def find_leader_with_all_writes_to_key(notices: Sequence[Notice | None], key: st
     """Return the leader's position in `notices` (the members' published Raft states) if a majority confirms it and its
     database has all committed writes to `key`, or else None."""
     position = find_confirmed_leader(notices, not_before)
-    if position is None or (leader := notices[position]) is None or _may_lack_write_to(leader, key):
+    if position is None or (leader := notices[position]) is None or _may_lack_write_to_key(leader, key):
         return None
     return position
 

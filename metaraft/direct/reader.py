@@ -44,7 +44,7 @@ from metaraft.direct.notices import (
     confirmed_read_index,
     decode_notice,
     find_readable_local_member,
-    has_applied,
+    has_member_applied_index,
     is_leader_answer_current,
     quorum_size_if_readable,
 )
@@ -115,10 +115,10 @@ class DirectReader:
         self._connections = select.poll()
         self._confirmation = LeaderConfirmation(self._local_raft_states, self._age_s_max, clock)
 
-    def prepare(self, leader: Channel) -> bool:
+    def start_freshness_check(self, leader: Channel) -> bool:
         """Start checking that the leader is still current ahead of a read, if that needs calls to other hosts. Return
         whether a check was started."""
-        self._prepared = self._confirmation.join_round(leader)[0] if self._needs_notices else None
+        self._prepared = self._confirmation.join_leader_check_round(leader)[0] if self._needs_notices else None
         return self._prepared is not None
 
     async def read(
@@ -134,11 +134,13 @@ class DirectReader:
         self._needs_notices = majority > len(members)
         if type(query) is GetObject and not majority:
             return None if leader is None else await self._query_leader(leader, query, space, known)
-        if kind in LOOKUPS and not any(one and has_applied(one, one.commit) for one in notices):
+        if kind in LOOKUPS and not any(one and has_member_applied_index(one, one.commit) for one in notices):
             return None
         not_before = self._clock() - self._age_s_max
         if (self._needs_notices or not majority) and leader is not None:
-            confirmed = self._prepared if prepared and self._prepared else self._confirmation.join_round(leader)[0]
+            confirmed = (
+                self._prepared if prepared and self._prepared else self._confirmation.join_leader_check_round(leader)[0]
+            )
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
             # Listings judge the age of the members' Raft states as of the start of their leader check, because they run
@@ -155,10 +157,10 @@ class DirectReader:
             return None
         if not (offered := self._best_local_member(index)):
             return await self._query_follower(leader, index, query, space, known) if kind in LISTINGS else None
-        if kind in LISTINGS and not has_applied(offered[1], index):
+        if kind in LISTINGS and not has_member_applied_index(offered[1], index):
             await self._request_read_at_index(offered[0].channel, index, b"")
             offered = self._best_local_member(index)
-        if offered is None or not has_applied(offered[1], index):
+        if offered is None or not has_member_applied_index(offered[1], index):
             return None
         return await self._read_local_database(*offered, self._run_frequent_query, query, space, known)
 
@@ -231,7 +233,9 @@ class DirectReader:
         fails."""
         if self._finds_from > -inf and trio.current_time() < self._finds_from:
             return None
-        confirmed, position = self._confirmation.join_round(leader, encode(QueryRequest(space, query, known)))
+        confirmed, position = self._confirmation.join_leader_check_round(
+            leader, encode(QueryRequest(space, query, known))
+        )
         await confirmed.ended.wait()
         if not is_leader_answer_current(confirmed.notices, query.key, self._clock() - self._age_s_max):
             return None

@@ -31,7 +31,7 @@ class UnappliedKeys:
         self._kept: deque[tuple[int, int]] = deque()
         self._forgotten = 0
 
-    def record_proposed(self, index: int, batch: DecodedBatch) -> None:
+    def record_proposed_batch(self, index: int, batch: DecodedBatch) -> None:
         """Add the keys of the batch that was proposed at `index`. It may replace a batch of an earlier term."""
         keys = 0
         for envelope in batch.envelopes:
@@ -43,7 +43,7 @@ class UnappliedKeys:
         self._by_index[index] = keys
         self.keys |= keys
 
-    def record_applied(self, applied: int) -> None:
+    def record_applied_index(self, applied: int) -> None:
         """Remove the keys of all entries up to index `applied`, which are now visible in the database."""
         self._kept.extend(sorted(entry for entry in self._by_index.items() if entry[0] <= applied))
         while len(self._kept) > APPLIED_ENTRIES_KEPT:
@@ -51,7 +51,7 @@ class UnappliedKeys:
         self._by_index = {index: keys for index, keys in self._by_index.items() if index > applied}
         self.keys = reduce(or_, self._by_index.values(), 0)
 
-    def keys_changed_after(self, index: int) -> int:
+    def keys_changed_after_index(self, index: int) -> int:
         """Return the bitmap of the keys in all entries that this member has proposed after `index`."""
         if index < self._forgotten:
             return ALL_KEYS

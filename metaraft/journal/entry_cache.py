@@ -34,7 +34,7 @@ class EntryCache:
         self._bytes += len(entry.data) + self.OVERHEAD_BYTES
         self._evict()
 
-    def set_durable(self, index: int) -> None:
+    def mark_entries_durable_up_to(self, index: int) -> None:
         """Record that the entries up to `index` are durable, which allows them to be evicted."""
         self._durable = index
         self._evict()

@@ -101,18 +101,18 @@ class LogIndex:
                 f"entry {index} is not in the log, which has entries {self.first_index} to {self.next_index - 1}"
             )
         following = bisect_right(self._runs, index, key=_FIRST)
-        return self._runs[following - 1], self._first_index_of_run(following)
+        return self._runs[following - 1], self._first_index_of_entry_run(following)
 
     def first_index_from_segment(self, sequence: int) -> int:
         """Return the index of the first entry in segment `sequence` or a later segment, or `next_index` if there is
         none."""
-        return self._first_index_of_run(bisect_left(self._runs, sequence, key=_SEQUENCE))
+        return self._first_index_of_entry_run(bisect_left(self._runs, sequence, key=_SEQUENCE))
 
     def drop_segments_below(self, sequence: int) -> None:
         """Remove the entries of all segments before segment `sequence`."""
         del self._runs[: bisect_left(self._runs, sequence, key=_SEQUENCE)]
-        self.first_index = self._first_index_of_run(0)
+        self.first_index = self._first_index_of_entry_run(0)
         del self.membership_changes[: bisect_left(self.membership_changes, self.first_index)]
 
-    def _first_index_of_run(self, number: int) -> int:
+    def _first_index_of_entry_run(self, number: int) -> int:
         return self._runs[number].first if number < len(self._runs) else self.next_index

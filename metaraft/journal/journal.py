@@ -25,7 +25,7 @@ from typing import NoReturn, Self
 
 import msgspec
 
-from cluster.disk import Disk, ReadOnlyDisk, sync_and_uncache, write_all
+from cluster.disk import Disk, ReadOnlyDisk, sync_file_and_drop_cache, write_all
 from cluster.errors import Refused
 from cluster.limits import GIB, KIB, Limits
 from cluster.memory import memory_budget
@@ -127,7 +127,7 @@ class Journal:
         """Open and recover the journal. Afterwards all of its content is durable. Blocks; call it in a thread.
 
         `incarnation` is the expected incarnation, if known. With `skim`, the records of sealed segments are not read,
-        and the caller checks the ones it needs with `verify_from`.
+        and the caller checks the ones it needs with `verify_segments_from_index`.
 
         Raises Refused if the journal is missing (NoJournal), belongs to another member (ForeignJournal), has an unknown
         format (JournalFormat) or is locked (JournalInUse). Raises Corrupt (JournalRot) if synced records are lost, in
@@ -159,7 +159,7 @@ class Journal:
         disk = ReadOnlyDisk()
         for newest in list_segment_sequences(disk, directory)[-1:]:
             with suppress(OSError):
-                sync_and_uncache(segment_path(directory, newest))
+                sync_file_and_drop_cache(segment_path(directory, newest))
         owner = JournalOwner(cluster_id, slot, read_incarnation(disk, directory))
         found = replay_segments(disk, directory, owner, skim=True)
         return cls(disk, directory, owner, limits, found, disk.open(directory))
@@ -188,7 +188,7 @@ class Journal:
         self._pending: list[Data] = []
         self._changes = self._durable_changes = 0
         self._durable_index = self._taken_index = self._index.next_index - 1
-        self._cache.set_durable(self._durable_index)
+        self._cache.mark_entries_durable_up_to(self._durable_index)
         # True if nothing was written since the last MARK record, which proves that earlier bytes were synced.
         self._marked = True
         self._reader = SegmentReader(disk, self._index, self._segments)
@@ -251,9 +251,9 @@ class Journal:
     def bytes_after_compaction(self, index: int) -> int:
         """Return the size that the journal would have after `compact` has deleted the segments below `index`."""
         with self._state:
-            return self._end_offset - self._segments[self._segment_sequence_of(index)].offset
+            return self._end_offset - self._segments[self._segment_sequence_of_entry(index)].offset
 
-    def estimate_bytes_after(self, index: int) -> int:
+    def estimate_bytes_after_index(self, index: int) -> int:
         """Estimate the total size of the entries after `index`, assuming that consecutive entries of one segment and
         term all have the same length."""
         with self._state:
@@ -269,7 +269,7 @@ class Journal:
                 self._end_offset - end + (end - self._offset_of_entry_run(run)) * (stop - first) // (stop - run.first)
             )
 
-    def compaction_index_keeping(self, bytes_min: int) -> int:
+    def compaction_index_keeping_bytes(self, bytes_min: int) -> int:
         """Return the index to pass to `compact` in order to keep the newest segments, with at least `bytes_min` bytes
         in total."""
         with self._state:
@@ -277,14 +277,14 @@ class Journal:
             count = bisect_right(kept, self._end_offset - bytes_min, key=lambda one: self._segments[one].offset)
             return self._index.first_index_from_segment(kept[max(0, count - 1)])
 
-    def verify_from(self, index: int) -> None:
+    def verify_segments_from_index(self, index: int) -> None:
         """Verify the checksums of the sealed segments that have entries from `index` on. Blocks; call it in a thread.
 
         Raises Corrupt (JournalRot) if a record is invalid, and JournalFailed if the drive fails.
         """
         with self._io, self._state:
             try:
-                for sequence in range(self._segment_sequence_of(index), self._index.sequence):
+                for sequence in range(self._segment_sequence_of_entry(index), self._index.sequence):
                     verify_sealed_segment(self._disk, self._segments[sequence])
             except OSError as error:
                 self._fail_permanently(error)
@@ -300,7 +300,7 @@ class Journal:
     def _offset_of_entry_run(self, run: EntryRun) -> int:
         return self._segments[run.sequence].offset + run.position
 
-    def _segment_sequence_of(self, index: int) -> int:
+    def _segment_sequence_of_entry(self, index: int) -> int:
         """Return the sequence number of the segment that has the entry at `index`, or the nearest entry if that is
         missing."""
         return self._index.find_entry_run(max(self.first_index, min(index, self.last_index)))[0].sequence
@@ -433,7 +433,7 @@ class Journal:
             ends_segment = bool(self._pending) and self._should_start_next_segment(self._tail)
             with self._state:
                 self._raise_if_failed()
-                batch = self._take_batch(ends_segment=ends_segment)
+                batch = self._take_pending_batch(ends_segment=ends_segment)
             if batch is not None:
                 self._write_batch_and_mark_durable(batch)
 
@@ -452,7 +452,7 @@ class Journal:
                 if self._pending or self._marked:
                     return
                 self._add_record(RecordKind.MARK, 0, 0)
-                batch = self._take_batch(ends_segment=ends_segment)
+                batch = self._take_pending_batch(ends_segment=ends_segment)
                 self._marked = True
             if batch is not None:
                 self._write_batch_and_mark_durable(batch)
@@ -489,12 +489,12 @@ class Journal:
                 if self._durable_index < self.first_index:  # a reset of the log is not synced yet
                     return False
                 droppable = range(
-                    self._segment_sequences[0], self._segment_sequence_of(min(below_index, self._durable_index))
+                    self._segment_sequences[0], self._segment_sequence_of_entry(min(below_index, self._durable_index))
                 )
                 dropped = [self._segments.pop(sequence) for sequence in droppable[:segments_max]]
                 self._index.drop_segments_below(self._segment_sequences[0])
                 self._cache.truncate_below(self._index.first_index)
-                self._reader.close_if_deleted()
+                self._reader.close_file_if_segment_deleted()
             try:
                 for segment in dropped:  # oldest first, because a gap after a crash would look like a lost segment
                     self._disk.unlink(segment.path)
@@ -524,9 +524,9 @@ class Journal:
         with self._state:
             self._durable_changes = batch.changes
             self._durable_index = self._taken_index
-            self._cache.set_durable(self._durable_index)
+            self._cache.mark_entries_durable_up_to(self._durable_index)
 
-    def _take_batch(self, *, ends_segment: bool) -> _WriteBatch | None:
+    def _take_pending_batch(self, *, ends_segment: bool) -> _WriteBatch | None:
         """Remove and return the pending batch, or None if it is empty. With `ends_segment`, later changes go to a new
         segment."""
         if not self._pending:

@@ -127,9 +127,9 @@ class RecordCodec(NamedTuple):
 
     def decode(self, window: bytes, at: int, position: int) -> Record | None:
         """Decode the record at `window[at:]`. Return None if it is incomplete or invalid."""
-        return next(self.decode_all(window, at, position), None)
+        return next(self.decode_records(window, at, position), None)
 
-    def decode_all(self, window: bytes, at: int, position: int) -> Iterator[Record]:
+    def decode_records(self, window: bytes, at: int, position: int) -> Iterator[Record]:
         """Yield the records from `window[at:]` on, and stop at the first one that is incomplete or invalid.
 
         This must be fast, because a member may decode a million records at startup.
@@ -161,7 +161,7 @@ class RecordCodec(NamedTuple):
         """
         while start + RECORD_BYTES <= stop:
             record = None
-            for record in self.decode_all(self.read_window(read, start, _WINDOW_BYTES, stop), 0, start):
+            for record in self.decode_records(self.read_window(read, start, _WINDOW_BYTES, stop), 0, start):
                 yield record
             if record is None:
                 return

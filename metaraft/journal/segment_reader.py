@@ -44,12 +44,12 @@ class SegmentReader:
         segment, count = self._segments[run.sequence], min(stop, run_stop) - index
         read = partial(self._disk.read, self._get_segment_fd(run.sequence, segment))
         wanted = max(_READ_BYTES_MIN, min(_READ_BYTES_MAX, budget + RECORD_BYTES))
-        position = self._find_known_offset(run, index) or _find_entry_offset(segment, read, run, index)
+        position = self._find_cached_entry_offset(run, index) or _find_entry_offset(segment, read, run, index)
         found: list[Entry] = []
         positions = array("Q", [position])
         while not found:
             start, window = position, segment.codec.read_window(read, position, wanted, segment.end)
-            for record in segment.codec.decode_all(window, 0, start):
+            for record in segment.codec.decode_records(window, 0, start):
                 if record.kind in _ENTRY_KINDS:
                     if len(found) == count or record.index != index + len(found):
                         break
@@ -63,7 +63,7 @@ class SegmentReader:
         self._recent.appendleft((run, index, positions))
         return found
 
-    def _find_known_offset(self, run: EntryRun, index: int) -> int | None:
+    def _find_cached_entry_offset(self, run: EntryRun, index: int) -> int | None:
         """Return a known file offset from which the entry at `index` is the next entry, or None if there is no such
         offset."""
         for recent_run, first, positions in self._recent:
@@ -71,7 +71,7 @@ class SegmentReader:
                 return positions[index - first]
         return run.position if index == run.first else None
 
-    def close_if_deleted(self) -> None:
+    def close_file_if_segment_deleted(self) -> None:
         """Close the open file if its segment has been deleted from the journal."""
         if self._open is not None and self._open[0] not in self._segments:
             self.close()

@@ -283,7 +283,7 @@ def verify_sealed_segment(disk: Disk, segment: Segment) -> None:
         raise journal_corruption_error(segment.path, end, "invalid record")
 
 
-def read_owner(disk: Disk, directory: Path) -> JournalOwner | None:
+def read_journal_owner(disk: Disk, directory: Path) -> JournalOwner | None:
     """Return the journal's owner from the oldest segment's header, or None if that header is missing or invalid."""
     found = list_segment_sequences(disk, directory)
     header = _read_header(disk, segment_path(directory, found[0])) if found else None
@@ -297,7 +297,7 @@ def read_incarnation(disk: Disk, directory: Path) -> str:
 
     Return the empty string if that header is missing or invalid, which `recover` then reports.
     """
-    return owner.incarnation if (owner := read_owner(disk, directory)) else ""
+    return owner.incarnation if (owner := read_journal_owner(disk, directory)) else ""
 
 
 @contextmanager
@@ -340,7 +340,7 @@ class _ReplayState:
         self.term = 0
         self.voted_for: int | None = None
 
-    def apply_summary(self, segment: Segment, successor: SegmentHeader) -> None:
+    def replay_segment_summary(self, segment: Segment, successor: SegmentHeader) -> None:
         """Replay a segment from the summary in the next segment's header, and set its `end`.
 
         The summary has no term and vote, but the newest segment always provides them.
@@ -359,7 +359,7 @@ class _ReplayState:
                 )
             self.index.begin_segment(segment.header.sequence)
 
-    def apply_all(self, segment: Segment, read: Read, stop: int) -> None:
+    def replay_segment_records(self, segment: Segment, read: Read, stop: int) -> None:
         """Replay a segment's valid records below the offset `stop`, and set the segment's `end`."""
         self._begin_segment(segment)
         index, entry_kind = self.index, int(RecordKind.ENTRY)
@@ -399,9 +399,9 @@ def _replay_older_segment(
     with _open_file(disk, segment.path) as fd:
         read, end = partial(disk.read, fd), successor.header.previous_end
         if skim and successor.header.previous_runs:
-            replay.apply_summary(segment, successor.header)
+            replay.replay_segment_summary(segment, successor.header)
         else:
-            replay.apply_all(segment, read, end)
+            replay.replay_segment_records(segment, read, end)
         successor.offset = segment.offset + end
         if segment.end != end:
             raise journal_corruption_error(segment.path, segment.end, "invalid record")
@@ -414,7 +414,7 @@ def _replay_newest_segment(disk: Disk, segment: Segment, replay: _ReplayState) -
     """Replay the newest segment, ignoring a torn write at its end."""
     with _open_file(disk, segment.path) as fd:
         read, size = partial(disk.read, fd), disk.size(fd)
-        replay.apply_all(segment, read, size)
+        replay.replay_segment_records(segment, read, size)
         if segment.end == HEADER_BYTES or segment.codec.find_record_proving_sync(read, segment.end, size) is not None:
             raise journal_corruption_error(segment.path, segment.end, "invalid record")
 

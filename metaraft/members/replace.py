@@ -21,8 +21,8 @@ import trio
 
 from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, request_start, wait_until_saved_to_drives
+from cluster.local.sections import write_member_sections
+from cluster.local.supervisor import RUN_NAME, request_node_start, wait_until_host_files_saved
 from cluster.text import human_seconds, plural
 from metaraft.members.folders import create_successor_folder, lock_journal, move_folder_aside, read_folder_incarnation
 from metaraft.members.operator import (
@@ -31,7 +31,12 @@ from metaraft.members.operator import (
     MembershipClient,
     is_retryable_change_error,
 )
-from metaraft.members.replacement_state import ReplacementPlan, create_plan, delete_plan, was_folder_created
+from metaraft.members.replacement_state import (
+    ReplacementPlan,
+    create_replacement_plan,
+    delete_replacement_plan,
+    was_folder_created,
+)
 from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import LAG_ENTRIES_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
 
@@ -81,8 +86,8 @@ class MemberReplacement:
             self._report_commands_for_new_host()
         if not assigned.voter:
             await self._wait_until_successor_responds(assigned)
-            await self._wait_for_promotion()
-        delete_plan(self._config, self._node, self._plan)
+            await self._wait_for_successor_promotion()
+        delete_replacement_plan(self._config, self._node, self._plan)
         name, plan = self._node.name, self._plan
         if assigned.joining:
             self._report(f"{name} has a copy of the metadata")
@@ -104,8 +109,8 @@ class MemberReplacement:
                             f"the replacement of member {plan.slot} is committed: the old disk is excluded from now on"
                         )
                     return assigned
-            elif leader.in_force.is_retired(plan.slot, plan.successor):
-                delete_plan(self._config, self._node, plan)
+            elif leader.in_force.is_replaced_or_removed(plan.slot, plan.successor):
+                delete_replacement_plan(self._config, self._node, plan)
                 raise Refused(
                     "ReplacedAgain",
                     f"{self._node.name} was replaced again or removed meanwhile; run the command again to start over",
@@ -134,14 +139,14 @@ class MemberReplacement:
 
     def _choose_new_successor(self) -> None:
         lost = self._plan
-        self._plan = create_plan(self._config, self._node, address=lost.address, other_host=lost.other_host)
+        self._plan = create_replacement_plan(self._config, self._node, address=lost.address, other_host=lost.other_host)
         self._report(
             f"the folder of the replacement member {lost.successor} is lost; "
             f"starting over with the new member {self._plan.successor}"
         )
 
     async def _start_successor(self, assigned: SlotAssignment) -> None:
-        write_members(self._config.base, self._operator.config)
+        write_member_sections(self._config.base, self._operator.config)
         if read_folder_incarnation(self._folder) != self._plan.successor:
             with await self._wait_for_old_process_exit():
                 # The folder is checked again, because the wait for its lock may have been long.
@@ -151,8 +156,8 @@ class MemberReplacement:
         if await self._is_successor_responding():
             return
         # Wait until `cluster.toml` is stored durably, or a power cut could lose the member's section in it.
-        await trio.to_thread.run_sync(wait_until_saved_to_drives, Path(self._config.base))
-        if request_start(Path(self._config.base, RUN_NAME), self._node.name):
+        await trio.to_thread.run_sync(wait_until_host_files_saved, Path(self._config.base))
+        if request_node_start(Path(self._config.base, RUN_NAME), self._node.name):
             self._report(f"the supervisor is restarting {self._node.name}")
         else:
             self._report(
@@ -208,7 +213,7 @@ class MemberReplacement:
                 raise self._successor_unresponsive_error(assigned)
             await trio.sleep(POLL_INTERVAL_S)
 
-    async def _wait_for_promotion(self) -> None:
+    async def _wait_for_successor_promotion(self) -> None:
         """Wait until the successor has caught up, and promote it to a voter. A newly added member only has to catch up.
 
         The wait continues for as long as the successor responds.

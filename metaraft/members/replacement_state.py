@@ -58,7 +58,7 @@ def plan_file_path(config: Config, node: MemberConfig) -> Path:
     return _sibling_path(config, node, PLAN_SUFFIX)
 
 
-def read_plan(config: Config, node: MemberConfig) -> ReplacementPlan | None:
+def read_replacement_plan(config: Config, node: MemberConfig) -> ReplacementPlan | None:
     """Read the plan of the member's unfinished replacement, or return None. Raises Corrupt (BadNote) if it is
     damaged."""
     file = plan_file_path(config, node)
@@ -70,7 +70,7 @@ def read_plan(config: Config, node: MemberConfig) -> ReplacementPlan | None:
         raise Corrupt("BadNote", f"{file} cannot be decoded: {error}; remove it and start over") from error
 
 
-def create_plan(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> ReplacementPlan:
+def create_replacement_plan(config: Config, node: MemberConfig, *, address: str, other_host: bool) -> ReplacementPlan:
     """Choose a new id (incarnation) for the replacement member, and save and return the replacement plan. It overwrites
     any earlier plan."""
     plan = ReplacementPlan(node.slot, secrets.token_hex(16), address, other_host)
@@ -80,12 +80,12 @@ def create_plan(config: Config, node: MemberConfig, *, address: str, other_host:
     return plan
 
 
-def delete_plan(config: Config, node: MemberConfig, plan: ReplacementPlan) -> None:
+def delete_replacement_plan(config: Config, node: MemberConfig, plan: ReplacementPlan) -> None:
     """Delete the saved plan of a finished replacement, unless the file has a different plan by now.
 
     Raises Corrupt (BadNote) if the file is damaged.
     """
-    if read_plan(config, node) == plan:
+    if read_replacement_plan(config, node) == plan:
         plan_file_path(config, node).unlink()
 
 

@@ -40,7 +40,12 @@ start it."""
 def next_member_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:
     """Return an unused name for a new member. `reserved` has the names that are already promised to other new
     members."""
-    slots = {*membership.assignments, *membership.removed, *config.first_incarnations, *(m.slot for m in config.member)}
+    slots = {
+        *membership.assignments,
+        *membership.removed,
+        *config.founding_member_incarnations,
+        *(m.slot for m in config.member),
+    }
     names = {*reserved, *(node.name for node in config.nodes)}
     return next(
         name for slot in count(1) if slot not in slots and (name := added_member_config(slot, "").name) not in names
@@ -57,7 +62,7 @@ async def add_learner(operator: MembershipClient, change: AddLearner) -> Members
     )
 
 
-async def wait_caught_up(operator: MembershipClient, slot: int) -> bool:
+async def wait_until_member_caught_up(operator: MembershipClient, slot: int) -> bool:
     """Wait until the member in `slot` has nearly the entire log. Return False if it does not respond for
     `NEW_MEMBER_TIMEOUT_S`."""
     deadline = trio.current_time() + NEW_MEMBER_TIMEOUT_S
@@ -90,7 +95,7 @@ async def promote_joining_members(operator: MembershipClient) -> Membership:
     )
 
 
-async def remove_slot(operator: MembershipClient, slot: int) -> Membership:
+async def remove_member_slot(operator: MembershipClient, slot: int) -> Membership:
     """Remove the member in `slot`, promoting a joining member instead if one is ready, and return the membership.
 
     Raises the same errors as `promote_joining_members`.

@@ -15,7 +15,7 @@ from cluster.backoff import Backoff
 from cluster.disk import DISK_FULL_ERRNOS, Disk, write_all
 from cluster.errors import TrilithError, Unavailable
 from cluster.mirror_folders import MirrorFolder, mirror_folders, verified_disk_id
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 
 DRIVE_TIMEOUT_S = 30.0
 """The timeout for one access to a data drive, after which the drive counts as hung. It leaves a sleeping drive time to
@@ -31,7 +31,7 @@ FULL_RETRY_S = 20.0
 the duration of the failed attempt is longer, that applies instead."""
 
 
-class DriveScan(NamedTuple):
+class MirrorDriveScan(NamedTuple):
     free_bytes: int
     folders: list[MirrorFolder]
 
@@ -47,7 +47,7 @@ class MirrorDrive:
         self.name = name
         self.folder = self.resolved = folder
         self.device = self.disk_id = ""
-        self.last_scan: DriveScan | None = None
+        self.last_scan: MirrorDriveScan | None = None
         self.problem = ""
         self.failures = 0
         self._cluster_id = cluster_id
@@ -68,14 +68,14 @@ class MirrorDrive:
         """Record an error and back off from the drive, for at least as long as the failed attempt took (`wasted_s`)."""
         self.failures += 1
         self.problem = error_message(error)
-        wait_s = BACKOFF.delay_after(self.failures)
+        wait_s = BACKOFF.delay_after_failures(self.failures)
         if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
             wait_s = min(wait_s, max(FULL_RETRY_S, 10 * wasted_s))
         self._retry_at = trio.current_time() + max(wait_s, wasted_s)
 
     async def rescan(self) -> None:
-        def read() -> tuple[Path, str, str, DriveScan]:
-            scan = DriveScan(Disk().total_and_free_bytes(self.folder)[1], mirror_folders(self.folder))
+        def read() -> tuple[Path, str, str, MirrorDriveScan]:
+            scan = MirrorDriveScan(Disk().total_and_free_bytes(self.folder)[1], mirror_folders(self.folder))
             return self.folder.resolve(), device_id_of(self.folder), self._read_disk_id(), scan
 
         try:
@@ -117,7 +117,7 @@ def error_message(error: Exception) -> str:
 def device_id_of(folder: Path) -> str:
     """Return an id that is the same for all folders on one drive. Blocks. Raises OSError if the folder cannot be
     read."""
-    return volume_of(folder).drive or str(folder.stat().st_dev)
+    return volume_of_folder(folder).drive or str(folder.stat().st_dev)
 
 
 def write_durably_at(file: Path, offset: int, data: bytes, *, appends: bool = True) -> None:

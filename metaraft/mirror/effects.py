@@ -72,7 +72,7 @@ class _BatchPrefix(msgspec.Struct, array_like=True, gc=False):
 _decode = msgspec.msgpack.Decoder(_BatchPrefix).decode
 
 
-def classify_entry(entry: bytes) -> EntryEffect:
+def classify_log_entry_effect(entry: bytes) -> EntryEffect:
     """Return the strongest effect among the commands in a log entry, whether or not the state machine refuses them."""
     if not is_command_batch(entry):
         return EntryEffect.CHANGES if entry[:1] == MEMBERSHIP_CHANGE_PREFIX else EntryEffect.ROUTINE

@@ -27,9 +27,9 @@ from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.host_files import COPY_FILE
 from cluster.idle import (
     IDLE_CHECK_INTERVAL_S,
-    is_asleep,
+    is_avoiding_drive_access,
     is_idle,
-    sleep_until_poll,
+    sleep_until_next_poll,
     sleep_while_idle,
     wait_until_drives_in_use,
 )
@@ -111,7 +111,7 @@ STOP_TIMEOUT_S = 5.0
 _log = get_logger("mirror")
 
 
-class _BuildJob(NamedTuple):
+class _MirrorBuildJob(NamedTuple):
     """A running task that writes a new mirror, starting with a full copy of the database."""
 
     drive: MirrorDrive
@@ -164,7 +164,7 @@ class MirrorKeeper:
         self._changed = trio.Event()
         self._writers: dict[MirrorWriter, trio.CancelScope] = {}
         self._current: MirrorWriter | None = None
-        self._job: _BuildJob | None = None
+        self._job: _MirrorBuildJob | None = None
         self._written: set[str] = set()  # random ids of the mirrors that this process has written to
         self._useless: set[MirrorFolder] = set()  # mirrors to which no more log entries can be appended
         self._in_the_way: MirrorFolder | None = None
@@ -198,11 +198,11 @@ class MirrorKeeper:
         limits = self._config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
         if self._supports_repair and self._has_all_members and self._current is not None:
-            return self._journal.compaction_index_keeping(min(wanted, bytes_max, free_bytes // SPARE_SHARE))
+            return self._journal.compaction_index_keeping_bytes(min(wanted, bytes_max, free_bytes // SPARE_SHARE))
         return self._journal.last_index
 
     def status(self) -> MirrorStatus:
-        awaited = self._newer.awaited_disks if self._config.mirror.enabled else ()
+        awaited = self._newer.disks_awaiting_mirror_check if self._config.mirror.enabled else ()
         missed = tuple(one.name for one in self._drives.values() if one.name in awaited and one not in self._unread)
         return replace(
             self._current_mirror_status(),
@@ -217,7 +217,9 @@ class MirrorKeeper:
         job, mirror = self._job, self._current
         building = "" if job is None else job.drive.name
         existing = (one for drive in self._drives.values() for one in drive.known_mirror_folders)
-        ahead = tuple(sorted({*self._newer.mirrors_ahead, *(str(one.path) for one in existing if one in self._ahead)}))
+        ahead = tuple(
+            sorted({*self._newer.mirrors_newer_than_member, *(str(one.path) for one in existing if one in self._ahead)})
+        )
         if mirror is None:
             return MirrorStatus(self._state, self._problem, building, ahead, mended=self._last_repair)
         return MirrorStatus(
@@ -249,9 +251,11 @@ class MirrorKeeper:
                 self._nodes |= {one.node: True for one in disks if one.state != "removed"}
                 if before != (self._stamp, self._disk_states, self._is_paused):
                     self._wake_drive_monitors()
-                self._update_placement()
+                self._update_mirror_placement()
                 await (
-                    sleep_until_poll if self._job or self._problem or self._state == "starting" else sleep_while_idle
+                    sleep_until_next_poll
+                    if self._job or self._problem or self._state == "starting"
+                    else sleep_while_idle
                 )(INTERVAL_S)
                 self._newer.forget_disks_except(
                     [one.name for one in self._drives.values() if self._is_disk_in_use(one)]
@@ -265,7 +269,7 @@ class MirrorKeeper:
         """
         with move_on_after_unfrozen_time(STOP_TIMEOUT_S):
             await self._read_settings()
-            self._update_placement()
+            self._update_mirror_placement()
             self._is_stopping = True
             while self._current is None and self._job is not None:
                 await self._changed.wait()
@@ -302,7 +306,7 @@ class MirrorKeeper:
         if (changed := await trio.to_thread.run_sync(read)) is None:
             return
         if self._stamp is None:
-            self._newer.mark_disks_unread([node.name for node in changed[2]])
+            self._newer.mark_disks_unchecked_for_mirrors([node.name for node in changed[2]])
         self._resolved = occasion
         self._stamp, self._config, disks, self._local_slots = changed
         self._has_all_members = membership.assignments.keys() <= self._local_slots
@@ -373,7 +377,7 @@ class MirrorKeeper:
         farthest = max(map(self._failure_independence_rank, found), default=0)
         return [one for one in found if self._failure_independence_rank(one) == farthest]
 
-    def _update_placement(self) -> None:
+    def _update_mirror_placement(self) -> None:
         candidates, mirror, job = self._candidate_drives(), self._current, self._job
         if job is not None:
             if job.drive not in candidates:
@@ -383,7 +387,7 @@ class MirrorKeeper:
         elif not candidates:
             self._problem = ""
             if mirror and (not self._may_store_mirror(mirror.drive) or self._disk_state(mirror.drive) == "removed"):
-                self._stop_writing(mirror)
+                self._stop_writing_mirror(mirror)
         elif self._has_quorum() and self._store.applied > 0:
             self._choose_drive_and_build_mirror(candidates)
 
@@ -393,19 +397,19 @@ class MirrorKeeper:
         kept = mirror.drive if mirror is not None and not reason else None
         obstacles = {one: self._describe_drive_problem(one, for_base=one is not kept) for one in candidates}
         options = [
-            CandidateDisk(str(one.folder), one.device, self._slots_with_mirror_on(one), obstacles.get(one) == "")
+            CandidateDisk(str(one.folder), one.device, self._slots_with_mirror_on_drive(one), obstacles.get(one) == "")
             for one in self._drives.values()
         ]
         chosen = choose_mirror_disk(
             self._slot, self._local_slots, options, "" if mirror is None else str(mirror.drive.folder)
         )
         drive = None if chosen is None else self._drives[Path(chosen)]
-        is_too_early = drive is not None and self._newer.is_unread(drive.name)
+        is_too_early = drive is not None and self._newer.is_disk_unchecked_for_mirrors(drive.name)
         if is_too_early or (mirror is None and any(map(self._has_resumable_mirror, candidates))):
             self._wake_drive_monitors()
         elif drive is not None and drive is not kept:
             folder = MirrorFolder.new(drive.folder, self._config.cluster_id, self._slot)
-            self._job = _BuildJob(drive, folder, trio.CancelScope())
+            self._job = _MirrorBuildJob(drive, folder, trio.CancelScope())
             self._nursery.start_soon(self._build_mirror, self._job, reason or "moved")
         elif (
             mirror is not None
@@ -415,7 +419,7 @@ class MirrorKeeper:
         ):
             self._in_the_way = mirror.folder
             self._useless.add(mirror.folder)
-            self._stop_writing(mirror)
+            self._stop_writing_mirror(mirror)
         elif mirror is None or reason or mirror.drive not in candidates:
             self._problem = obstacles[candidates[0]]
         else:
@@ -438,7 +442,7 @@ class MirrorKeeper:
             and any(map(self._is_interrupted_own_mirror, drive.known_mirror_folders))
         )
 
-    def _slots_with_mirror_on(self, drive: MirrorDrive) -> frozenset[int]:
+    def _slots_with_mirror_on_drive(self, drive: MirrorDrive) -> frozenset[int]:
         return frozenset(one.slot for one in drive.known_mirror_folders if one.cluster_id == self._config.cluster_id)
 
     def _reason_for_new_full_copy(self, mirror: MirrorWriter) -> str:
@@ -473,7 +477,7 @@ class MirrorKeeper:
 
     # ---- creating and scrubbing a mirror
 
-    async def _build_mirror(self, job: _BuildJob, reason: str) -> None:
+    async def _build_mirror(self, job: _MirrorBuildJob, reason: str) -> None:
         drive, folder, scope = job
         began, mirror = trio.current_time(), None
         _log.info("mirror_base_started", disk=drive.name, reason=reason)
@@ -483,8 +487,8 @@ class MirrorKeeper:
                 snapshot = await self._copy_database_to_mirror(copy, drive, folder)
                 log_position = self._journal.incarnation, snapshot.index, self._journal.term_at(snapshot.index) or 0
                 stored = await drive.run_in_thread(create_mirror_log, folder, *log_position, snapshot.size)
-                self._start_writing(mirror := MirrorWriter(drive, folder, stored, self._journal))
-                on_bytes = copy.begin_step("check", snapshot.size)
+                self._start_writing_mirror(mirror := MirrorWriter(drive, folder, stored, self._journal))
+                on_bytes = copy.begin_progress_step("check", snapshot.size)
                 if self._is_members_own_drive(drive) and snapshot.size <= THREAD_BYTES_MAX:
                     await drive.run_in_thread(verify_mirror, Mirror.from_folder(folder), snapshot)
                 else:
@@ -502,13 +506,13 @@ class MirrorKeeper:
                 await self._publish_mirror(mirror)
                 _log.info("mirror_base_written", disk=drive.name, index=snapshot.index, bytes=snapshot.size)
                 if self._current is not None:
-                    self._stop_writing(self._current)
+                    self._stop_writing_mirror(self._current)
                 self._current = mirror
                 self._problem, drive.failures = "", 0
         except (TrilithError, OSError) as error:
             self._record_drive_failure(drive, error, trio.current_time() - began)
         if mirror is not None and mirror is not self._current:
-            self._stop_writing(mirror)
+            self._stop_writing_mirror(mirror)
         self._job = None
         self._wake_drive_monitors()
 
@@ -533,7 +537,7 @@ class MirrorKeeper:
             finally:
                 # After a failure, the folder has either the old or the new mirror, and writing later resumes on that
                 # mirror.
-                self._stop_writing(old)
+                self._stop_writing_mirror(old)
 
     async def scrub(self) -> None:
         """Verify the entire mirror, and arrange for its replacement if it is damaged.
@@ -568,7 +572,7 @@ class MirrorKeeper:
 
     # ---- appending entries to a mirror
 
-    def _start_writing(self, mirror: MirrorWriter) -> None:
+    def _start_writing_mirror(self, mirror: MirrorWriter) -> None:
         self._written.add(mirror.folder.random)
         if self._is_members_own_drive(mirror.drive):
             mirror.routine_bytes_max = OWN_DRIVE_ROUTINE_BYTES
@@ -581,15 +585,15 @@ class MirrorKeeper:
                 while True:
                     began = trio.current_time()
                     await mirror.catch_up(self._commit(), self._setup)
-                    await sleep_until_poll(max(0.0, began + INTERVAL_S - trio.current_time()))
+                    await sleep_until_next_poll(max(0.0, began + INTERVAL_S - trio.current_time()))
         except (TrilithError, OSError) as error:
             self._abandon_failed_mirror(mirror, error)
 
     def _abandon_failed_mirror(self, mirror: MirrorWriter, error: Exception) -> None:
         self._record_drive_failure(mirror.drive, error)
-        self._stop_writing(mirror)
+        self._stop_writing_mirror(mirror)
 
-    def _stop_writing(self, mirror: MirrorWriter) -> None:
+    def _stop_writing_mirror(self, mirror: MirrorWriter) -> None:
         """Stop writing to a mirror, without deleting its files."""
         if (scope := self._writers.pop(mirror, None)) is not None:
             scope.cancel()
@@ -616,7 +620,7 @@ class MirrorKeeper:
     async def _monitor_drive(self, drive: MirrorDrive) -> None:
         """Monitor a drive and its mirrors, until it has been removed from the configuration and has no mirror of this
         member."""
-        while (drive.name, drive.folder) in self._configured or self._slot in self._slots_with_mirror_on(drive):
+        while (drive.name, drive.folder) in self._configured or self._slot in self._slots_with_mirror_on_drive(drive):
             changed, mirror = self._changed, self._current
             await drive.rescan()
             folders = drive.known_mirror_folders
@@ -644,29 +648,29 @@ class MirrorKeeper:
                 IDLE_CHECK_INTERVAL_S if is_idle() and self._is_members_own_drive(drive) else DRIVE_SCAN_INTERVAL_S
             ):
                 await changed.wait()
-            while is_asleep() and drive.is_usable and not self._problem and not changed.is_set():
+            while is_avoiding_drive_access() and drive.is_usable and not self._problem and not changed.is_set():
                 await sleep_while_idle(0)
         self._unread.discard(self._drives.pop(drive.folder))
 
     async def _find_resumable_mirrors(self, drive: MirrorDrive, folders: Sequence[MirrorFolder]) -> list[MirrorWriter]:
         """Compare the interrupted mirrors on a drive with the journal, and return those that can be continued."""
         found = [
-            await self._compare_with_journal(drive, one)
+            await self._compare_mirror_with_journal(drive, one)
             for one in folders
             if drive.is_usable and self._is_interrupted_own_mirror(one)
         ]
-        before = self._newer.mirrors_ahead
+        before = self._newer.mirrors_newer_than_member
         for folder in self._ahead.intersection(folders) - self._of_other_history if drive.is_usable else ():
             await self._clear_newer_flag_if_caught_up(drive, folder)
         if drive.is_usable:
-            self._newer.record_drive_read(
+            self._newer.record_drive_mirrors_checked(
                 drive.name, [one.path for one in drive.known_mirror_folders if one in self._ahead]
             )
-            if self._newer.is_unread(drive.name):
+            if self._newer.is_disk_unchecked_for_mirrors(drive.name):
                 await self._newer.save()
-        if self._newer.mirrors_ahead != before:
+        if self._newer.mirrors_newer_than_member != before:
             self._wake_drive_monitors()
-        return [] if self._newer.is_unread(drive.name) else [one for one in found if one]
+        return [] if self._newer.is_disk_unchecked_for_mirrors(drive.name) else [one for one in found if one]
 
     async def _clear_newer_flag_if_caught_up(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
         """Stop treating a mirror as newer than its member, once the member has received the mirror's entries again from
@@ -688,9 +692,9 @@ class MirrorKeeper:
         if not self._unread:
             await self._newer.save()
         if drive.is_usable and self._marked.get(drive) != (
-            wanted := (bool(self._newer.mirrors_ahead), self._local_slots)
+            wanted := (bool(self._newer.mirrors_newer_than_member), self._local_slots)
         ):
-            if self._newer.mirrors_ahead:
+            if self._newer.mirrors_newer_than_member:
                 await drive.run_in_thread(set_no_erase_marker, drive.folder, cluster_id, self._slot)
             else:
                 await drive.run_in_thread(
@@ -698,7 +702,7 @@ class MirrorKeeper:
                 )
             self._marked[drive] = wanted
 
-    async def _compare_with_journal(self, drive: MirrorDrive, folder: MirrorFolder) -> MirrorWriter | None:
+    async def _compare_mirror_with_journal(self, drive: MirrorDrive, folder: MirrorFolder) -> MirrorWriter | None:
         try:
             mirror = MirrorWriter(drive, folder, await drive.run_in_thread(read_stored_mirror, folder), self._journal)
         except (Corrupt, Refused, OSError):
@@ -707,7 +711,11 @@ class MirrorKeeper:
             with suppress(Corrupt, OSError):
                 header, last = await drive.run_in_thread(Mirror.from_folder(folder).read_last_record)
                 index = last.index * self._is_from_earlier_run(folder, header.incarnation)
-            (self._ahead if self._newer.is_mirror_ahead(drive.name, folder.path, index) else self._useless).add(folder)
+            (
+                self._ahead
+                if self._newer.is_mirror_newer_than_member(drive.name, folder.path, index)
+                else self._useless
+            ).add(folder)
             raise
         _, index, term = mirror.end
         is_earlier = self._is_from_earlier_run(folder, mirror.header.incarnation)
@@ -715,7 +723,7 @@ class MirrorKeeper:
             Landmark(index, term), await drive.run_in_thread(Mirror.from_folder(folder).read_last_data_entry)
         )
         if mirror.metadata.is_ahead or (
-            is_earlier and (is_foreign or self._newer.is_mirror_ahead(drive.name, folder.path, index))
+            is_earlier and (is_foreign or self._newer.is_mirror_newer_than_member(drive.name, folder.path, index))
         ):
             # The member's folder was reset to an older state, or either the member or the mirror is from a fork. The
             # mirror may have the only copy of some changes.
@@ -754,7 +762,7 @@ class MirrorKeeper:
             await mirror.catch_up(self._commit(), self._setup)
             if self._current is None:
                 self._current, self._problem, drive.failures = mirror, "", 0
-                self._start_writing(mirror)
+                self._start_writing_mirror(mirror)
                 _log.info("mirror_continued", disk=drive.name, index=index)
 
     def _is_from_earlier_run(self, folder: MirrorFolder, incarnation: str) -> bool:
@@ -764,20 +772,23 @@ class MirrorKeeper:
     def _is_own_mirror(self, folder: MirrorFolder) -> bool:
         return (folder.cluster_id, folder.slot) == (self._config.cluster_id, self._slot)
 
-    def _is_being_written(self, folder: MirrorFolder) -> bool:
+    def _is_mirror_being_written(self, folder: MirrorFolder) -> bool:
         return any(one is not None and one.folder.random == folder.random for one in (self._job, *self._writers))
 
     def _is_interrupted_own_mirror(self, folder: MirrorFolder) -> bool:
         """Return whether the folder has a mirror of this member that is not being written, and that may be
         continued."""
         is_excluded = (
-            folder.is_partial or folder in self._useless or folder in self._ahead or self._is_being_written(folder)
+            folder.is_partial
+            or folder in self._useless
+            or folder in self._ahead
+            or self._is_mirror_being_written(folder)
         )
         return self._is_own_mirror(folder) and not is_excluded
 
     def _should_delete_mirror(self, folder: MirrorFolder) -> bool:
         state, is_own = self._state, self._is_own_mirror(folder)
-        if self._is_being_written(folder):
+        if self._is_mirror_being_written(folder):
             return False
         if is_own and (folder.is_partial or folder == self._in_the_way or state == "off"):
             return True

@@ -69,17 +69,17 @@ class NewerMirrorTracker:
         self._threads = trio.CapacityLimiter(1)
 
     @property
-    def mirrors_ahead(self) -> tuple[str, ...]:
+    def mirrors_newer_than_member(self) -> tuple[str, ...]:
         return tuple(folder for one in self._records.values() for folder in one.ahead)
 
     @property
-    def awaited_disks(self) -> tuple[str, ...]:
+    def disks_awaiting_mirror_check(self) -> tuple[str, ...]:
         since = {name: one.awaited_since_s for name, one in self._records.items()}
         return tuple(
             name for name, at_s in since.items() if at_s is not None and abs(time.time() - at_s) < UNREAD_DRIVE_WAIT_S
         )
 
-    def mark_disks_unread(self, disks: Collection[str]) -> None:
+    def mark_disks_unchecked_for_mirrors(self, disks: Collection[str]) -> None:
         """Record that the disks that are configured at startup have not been checked for mirrors yet."""
         for disk in disks:
             if (old := self._records.get(disk, _DriveRecord())).index is None:
@@ -90,11 +90,11 @@ class NewerMirrorTracker:
         """Forget all disks except these, because the others were removed from the cluster."""
         self._records = {name: one for name, one in self._records.items() if name in disks}
 
-    def is_unread(self, disk: str) -> bool:
+    def is_disk_unchecked_for_mirrors(self, disk: str) -> bool:
         """Return whether the drive has not been checked for mirrors yet, or the saved state may still say so."""
         return disk in self._unread_in_file or disk in _unread_drive_names(self._records)
 
-    def is_mirror_ahead(self, disk: str, mirror: Path, last_index: int) -> bool:
+    def is_mirror_newer_than_member(self, disk: str, mirror: Path, last_index: int) -> bool:
         """Return whether a mirror from an earlier run has entries that the member has lost."""
         record = self._records.get(disk, _DriveRecord())
         known = self._index_at_start if record.index is None else record.index
@@ -110,7 +110,7 @@ class NewerMirrorTracker:
         for disk in self._missed_now & self._records.keys():
             self._records[disk] = replace(self._records[disk], awaited_since_s=None)
 
-    def record_drive_read(self, disk: str, ahead: Collection[Path]) -> None:
+    def record_drive_mirrors_checked(self, disk: str, ahead: Collection[Path]) -> None:
         """Record that all mirrors on a drive have been compared with the journal. `ahead` lists the newer ones."""
         self._records[disk] = _DriveRecord(ahead=tuple(map(str, ahead)))
         if not ahead:

@@ -14,7 +14,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from cluster.disk import sync_and_uncache, sync_directory, sync_file, write_file
+from cluster.disk import sync_directory, sync_file, sync_file_and_drop_cache, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.mirror_folders import MirrorFolder
@@ -22,7 +22,7 @@ from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest
 from metaraft.journal.journal import Journal
 from metaraft.journal.records import HEADER_BYTES, RECORD_BYTES, RecordKind, SegmentHeader
 from metaraft.mirror.drive import REMOVAL_TIMEOUT_S, MirrorDrive, write_durably_at
-from metaraft.mirror.effects import EntryEffect, classify_entry
+from metaraft.mirror.effects import EntryEffect, classify_log_entry_effect
 from metaraft.mirror.reader import BASE, ENTRIES, SETUP, Mirror
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import translate_disk_errors
@@ -117,7 +117,7 @@ def read_stored_mirror(folder: MirrorFolder) -> StoredMirror:
     if metadata.damage:
         raise Corrupt("MirrorDamaged", metadata.damage)
     path, offset = Mirror.from_folder(folder).locate_log()
-    sync_and_uncache(path)
+    sync_file_and_drop_cache(path)
     header, last = Mirror.from_folder(folder).read_last_record()
     return StoredMirror(
         header, MirrorLogEnd(last.end, last.index, last.term), metadata, read_manifest(folder.path / BASE).size, offset
@@ -235,7 +235,7 @@ class MirrorWriter:
             ) from error
         self._pending += entries
         self._pending_bytes += sum([RECORD_BYTES + len(entry.data) for entry in entries])
-        if (effect := max([classify_entry(entry.data) for entry in entries])) is EntryEffect.ERASES:
+        if (effect := max([classify_log_entry_effect(entry.data) for entry in entries])) is EntryEffect.ERASES:
             self._erased_to = self._last_read_index
         self._effect = max(self._effect, effect)
 

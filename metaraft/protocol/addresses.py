@@ -14,7 +14,7 @@ import msgspec
 from cluster.config import Address, Config, MemberConfig, TcpAddress, parse_address
 from cluster.disk import write_file
 from cluster.errors import UNDECODABLE, Refused
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.linux import fcntl
 from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_member_address
 from metaraft.raft.membership import NO_MEMBERS, Membership
@@ -48,7 +48,7 @@ def config_with_membership(config: Config, membership: Membership) -> Config:
             members[slot] = added_member_config(slot, assignment.address)
     if members.keys() == {member.slot for member in config.member}:
         return config
-    founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
+    founders = tuple(incarnation for _, incarnation in sorted(config.founding_member_incarnations.items()))
     return msgspec.structs.replace(config, member=tuple(members[slot] for slot in sorted(members)), founders=founders)
 
 
@@ -120,7 +120,7 @@ def parse_member_address(config: Config, text: str) -> Address:
         return new
     # TLS keys may have been added since the cluster was created.
     has_keys = (config.path(config.identity.tls) / "ca.pem").exists()
-    if not uses_tcp(config) and not has_keys:
+    if not any_node_uses_tcp(config) and not has_keys:
         raise Refused(
             "UnixOnly",
             f"{text} is a TCP address, but this cluster has no keys for TCP: its addresses are unix:PATH; "

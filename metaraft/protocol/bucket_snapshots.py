@@ -68,7 +68,7 @@ _ALIAS = re.compile(rf"[a-z0-9-]+-b(\d{{1,19}})-([rt])(\d{{1,19}}){ALIAS_SUFFIX}
 _RESERVED_START = re.compile(r"(?=(sthree|amzn-s3-demo)(-|$))")
 
 
-def alias_of(bucket: Bucket, point: Point) -> str:
+def bucket_alias_for_past_state(bucket: Bucket, point: Point) -> str:
     """Return the read-only bucket name for a past state, such as `photos-b7-r1042-s3alias`. `point` must have a
     revision or a time. The name has no dots, so that a wildcard certificate covers it in a host name."""
     assert not point.label, "a label may name another snapshot later"
@@ -82,7 +82,7 @@ def alias_of(bucket: Bucket, point: Point) -> str:
 
 def parse_alias(name: str) -> tuple[int, Point] | None:
     """Return the bucket id and the point that an alias encodes, or None if `name` does not have the form of an alias.
-    The name is a valid alias only if `alias_of` returns the same name for that bucket."""
+    The name is a valid alias only if `bucket_alias_for_past_state` returns the same name for that bucket."""
     match = _ALIAS.fullmatch(name) if len(name) <= _ALIAS_CHARACTERS_MAX and name.endswith(ALIAS_SUFFIX) else None
     if match is None:
         return None

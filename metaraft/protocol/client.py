@@ -16,7 +16,7 @@ import trio
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_poll
+from cluster.idle import is_idle, record_activity, record_drive_use, sleep_until_next_poll
 from cluster.limits import LARGE_DATABASE_INLINE_BYTES
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import (
@@ -42,8 +42,8 @@ from metaraft.protocol.retry import (
     CommitCall,
     ReadCall,
     ReadIndexCall,
+    leader_followed_by_majority,
     level_too_low_error,
-    majority_leader,
     overloaded_error,
 )
 from metaraft.protocol.shared_reads import RoundRobinReads
@@ -115,7 +115,7 @@ class AccessMetadata(TimedMetadata, Protocol):
 class DirectReads(Protocol):
     """The interface for reading a local member's database directly, without a Raft round (`metaraft.direct.reader`)."""
 
-    def prepare(self, leader: Channel) -> bool:
+    def start_freshness_check(self, leader: Channel) -> bool:
         """Start the calls to other members that confirm that the local database is current, so that the next read need
         not wait for them. Returns whether any such call is needed."""
 
@@ -126,7 +126,7 @@ class DirectReads(Protocol):
 
         Otherwise returns the result, the access revision, and the access rules that have changed since the revision
         `known`. `leader` is the channel to the presumed leader. With `prepared`, the read counts as having started at
-        the last call of `prepare`.
+        the last call of `start_freshness_check`.
         """
 
     async def follow(self, channel: Channel) -> None:
@@ -151,7 +151,7 @@ class MetaClient:
         self._urgent_calls = 0  # number of calls in flight, excluding long polls
         self._expected_read: tuple[str, int] | None = None  # trace id and access revision of the last `prepare_read`
         channel_task = None if direct is None else lambda _slot, channel: direct.follow(channel)
-        self._connections = MemberChannels(config, me, self._cluster_view.connection_changed, channel_task)
+        self._connections = MemberChannels(config, me, self._cluster_view.record_connection_state, channel_task)
         self._channels = self._connections.by_slot
         self._shared_reads = RoundRobinReads(self._channels, lambda deadline: self.read_index(deadline=deadline))
         self._apply_membership(load_cached_membership(config))
@@ -163,7 +163,7 @@ class MetaClient:
         """The cluster configuration, with its members updated to match `membership`."""
         slots = [member.slot for member in self.config.member]
         self._majority = len(membership.quorum_slots or slots) // 2 + 1
-        self._cluster_view.set_slots(slots)
+        self._cluster_view.set_member_slots(slots)
         for slot in self._channels.keys() - slots:
             self._connections.close(slot)
             self._is_large.pop(slot, None)
@@ -283,7 +283,7 @@ class MetaClient:
         """Poll the members in rotation for the membership, the duration of slow disk syncs, and whether the cluster is
         idle."""
         for number in itertools.count():
-            await sleep_until_poll(MEMBERSHIP_POLL_S)
+            await sleep_until_next_poll(MEMBERSHIP_POLL_S)
             up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
             if is_idle():  # polling a local member suffices: it reports an idle cluster only if it has a quorum
                 up = [slot for slot in up if self._channels[slot].is_local] or up
@@ -302,13 +302,13 @@ class MetaClient:
             while (
                 (channel := self._channels.get(slot := self._cluster_view.leader or 0))
                 and self._urgent_calls
-                and channel.has_calls
+                and channel.has_pending_calls
             ):
                 await trio.sleep(LEADER_CHECK_S)
                 if not self._urgent_calls or channel.idle_s() < LEADER_SILENT_S:
                     continue
                 statuses = await self._fetch_statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
-                leader = majority_leader(statuses, 2 * self._majority - 1)
+                leader = leader_followed_by_majority(statuses, 2 * self._majority - 1)
                 if leader in self._channels.keys() - {slot} and self._cluster_view.leader == slot:
                     self._cluster_view.leader = leader
                     channel.expire_calls()
@@ -349,7 +349,7 @@ class MetaClient:
             access_subjects=access_subjects,
             origin=origin,
         )
-        return await self._run_call(call, trace_id, space)
+        return await self._run_call_with_retries(call, trace_id, space)
 
     def prepare_read(self, trace_id: str) -> None:
         """Prepare for a read that a newly arrived request is likely to make. Another host can then confirm that the
@@ -358,7 +358,7 @@ class MetaClient:
         The read counts as having started now, unless this client first calls a member or receives new access rules.
         """
         leader = self._channels.get(self._cluster_view.leader or 0)
-        if self._direct is not None and leader is not None and self._direct.prepare(leader):
+        if self._direct is not None and leader is not None and self._direct.start_freshness_check(leader):
             self._expected_read = trace_id, self.access_revision
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
@@ -386,16 +386,18 @@ class MetaClient:
             if answer:
                 return cast(A, self._cluster_view.decode_query_result(answer, 0, ()))
         call = ReadCall(self._cluster_view, query, deadline=deadline, space=space)
-        return await self._run_call(call, trace_id, space, urgent=type(query) is not WatchFeeds)
+        return await self._run_call_with_retries(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 
     async def read_index(self, *, deadline: float) -> int:
         """Return a log index that covers every command acknowledged before this call.
 
         Raises Refused if the member refuses the call, and Unavailable if no leader responds in time.
         """
-        return await self._run_call(ReadIndexCall(self._cluster_view, deadline=deadline), "", DEFAULT_SPACE)
+        return await self._run_call_with_retries(
+            ReadIndexCall(self._cluster_view, deadline=deadline), "", DEFAULT_SPACE
+        )
 
-    async def _run_call[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
+    async def _run_call_with_retries[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
         self._expected_read = None
         while True:
             try:

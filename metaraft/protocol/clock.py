@@ -54,18 +54,18 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def with_downtime_counted(self) -> "Clock":
         """Return the clock with the cluster's downtime recorded in `paused_ms`, unless that downtime is too long. Call
         this once the wall clock is known to be synchronized."""
-        if self.for_expiry.unconfirmed_ms > PAUSE_MS_MAX:
+        if self.expiry_clock.unconfirmed_wall_offset_ms > PAUSE_MS_MAX:
             return self
-        return Clock(self.wall_ms, self.counted_ms, max(0, self.unconfirmed_ms))
+        return Clock(self.wall_ms, self.counted_ms, max(0, self.unconfirmed_wall_offset_ms))
 
     @property
-    def for_expiry(self) -> "Clock":
+    def expiry_clock(self) -> "Clock":
         """The clock that expires objects by lifecycle rules, and abandoned uploads. It includes the cluster's
         downtime."""
         return Clock(self.wall_ms, self.counted_ms + self.paused_ms)
 
     @property
-    def unconfirmed_ms(self) -> int:
+    def unconfirmed_wall_offset_ms(self) -> int:
         """How far the wall clock is ahead of the time counted by the leaders' monotonic clocks, or behind it if
         negative; 0 within the tolerance."""
         ahead_ms = self.wall_ms - self.counted_ms
@@ -74,17 +74,24 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     @property
     def trusted_now_ms(self) -> int:
         """The latest time that has certainly passed. Retention dates are compared with this time."""
-        return self.counted_ms if self.unconfirmed_ms > 0 else self.wall_ms
+        return self.counted_ms if self.unconfirmed_wall_offset_ms > 0 else self.wall_ms
 
     @property
-    def operator_advice(self) -> str:
+    def untrusted_clock_advice(self) -> str:
         """A message for the operator that explains why the wall clock is not trusted, and how to confirm it."""
-        hours = abs(self.unconfirmed_ms) / 3_600_000
+        hours = abs(self.unconfirmed_wall_offset_ms) / 3_600_000
         late = f"{hours:.1f} hours" if hours < 48 else f"{hours / 24:,.0f} days"
-        cause = "the cluster was down, or its clock is ahead" if self.unconfirmed_ms > 0 else "its clock was set back"
+        cause = (
+            "the cluster was down, or its clock is ahead"
+            if self.unconfirmed_wall_offset_ms > 0
+            else "its clock was set back"
+        )
         subject = "retention and expiry are"
-        if self.paused_ms and self.unconfirmed_ms > 0:
-            subject = f"expiry is {'late' if self.for_expiry.unconfirmed_ms > 0 else 'on time'}, and retention is"
+        if self.paused_ms and self.unconfirmed_wall_offset_ms > 0:
+            subject = (
+                f"expiry is {'late' if self.expiry_clock.unconfirmed_wall_offset_ms > 0 else 'on time'}, "
+                "and retention is"
+            )
         return f"{subject} {late} late: {cause}; if the date is right, run: trilith clock --confirm"
 
     def earliest_now_ms(self, state_time_ms: int) -> int:

@@ -46,7 +46,7 @@ class Frames(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ends: bytes
 
     @classmethod
-    def from_lengths(cls, content_bytes: int, lengths: Iterable[int]) -> Self:
+    def from_frame_lengths(cls, content_bytes: int, lengths: Iterable[int]) -> Self:
         """Build the frame index from the stored lengths of the frames."""
         return cls(content_bytes, b"".join(end.to_bytes(_FRAME_OFFSET_BYTES) for end in accumulate(lengths)))
 
@@ -70,7 +70,7 @@ class Frames(msgspec.Struct, frozen=True, array_like=True, gc=False):
         content_bytes = min(FRAME_BYTES, self.content_bytes - number * FRAME_BYTES)
         return self.frame_start(number + 1) - self.frame_start(number), content_bytes
 
-    def stored_range(self, start: int, stop: int) -> tuple[int, int]:
+    def stored_byte_range(self, start: int, stop: int) -> tuple[int, int]:
         """Return the byte range in the stored chunk of the frames that contain the uncompressed bytes [start, stop)."""
         return self.frame_start(start // FRAME_BYTES), self.frame_start(-(-stop // FRAME_BYTES))
 

@@ -38,13 +38,13 @@ def _condition_failure_reason(condition: Condition, current: ConditionTarget | N
             return "If-Match was given and there is no such object"
         if "*" not in match and current.etag not in match:
             return f"If-Match names other ETags than {current.etag}"
-    elif _is_created_after(current, condition.if_unmodified_since_ms) is True:
+    elif _is_created_after_time(current, condition.if_unmodified_since_ms) is True:
         return "it was modified after If-Unmodified-Since"
     none_match = condition.if_none_match
     if none_match is not None:
         if current is not None and ("*" in none_match or current.etag in none_match):
             return f"If-None-Match forbids the ETag {current.etag}"
-    elif _is_created_after(current, condition.if_modified_since_ms) is False:
+    elif _is_created_after_time(current, condition.if_modified_since_ms) is False:
         return "it was not modified after If-Modified-Since"
     return _time_or_size_mismatch(condition, current)
 
@@ -62,7 +62,7 @@ def _time_or_size_mismatch(condition: Condition, current: ConditionTarget | None
     return None
 
 
-def _is_created_after(current: ConditionTarget | None, since_ms: int | None) -> bool | None:
+def _is_created_after_time(current: ConditionTarget | None, since_ms: int | None) -> bool | None:
     """Return whether the version was created after `since_ms`, comparing whole seconds. Returns None if the version or
     the time is missing."""
     if current is None or since_ms is None:

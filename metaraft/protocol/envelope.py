@@ -24,7 +24,7 @@ class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
 type AuthorizedObjects = tuple[tuple[ObjectName, ObjectAccess], ...]
 
 
-def access_attributes(version: Version | None) -> ObjectAccess:
+def authorization_attributes(version: Version | None) -> ObjectAccess:
     """Return the properties of a version that authorization can depend on: its owner, ACL and tags."""
     return None if version is None else (version.owner, version.acl, version.tags)
 

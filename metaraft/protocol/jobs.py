@@ -55,7 +55,7 @@ class JobScope(msgspec.Struct, frozen=True, array_like=True):
         """Return the target key that corresponds to a source key. The result may be empty or too long."""
         return self.to_prefix + key[len(self.prefix) :]
 
-    def leaves_unencrypted(self, source: Version | None, target: Bucket) -> bool:
+    def leaves_object_unencrypted(self, source: Version | None, target: Bucket) -> bool:
         """Return whether a restore puts an unencrypted object into a bucket with default encryption, and no background
         rewrite will encrypt it."""
         encrypts = target.encryption is not None and target.encryption.mode is not None
@@ -64,8 +64,8 @@ class JobScope(msgspec.Struct, frozen=True, array_like=True):
 
     def weakens_encryption(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
         """Return whether a restore or clone stores an object with weaker encryption than the bucket's default, or than
-        the object that it replaces. The case that `leaves_unencrypted` covers is excluded."""
-        if source is None or self.kind == "rename" or self.leaves_unencrypted(source, target):
+        the object that it replaces. The case that `leaves_object_unencrypted` covers is excluded."""
+        if source is None or self.kind == "rename" or self.leaves_object_unencrypted(source, target):
             return False
         will_encrypt = target.encrypts_existing and self.kind == "restore"
         own = source.encryption or (target.encryption if will_encrypt else None)
@@ -208,7 +208,7 @@ def version_fingerprint(version: Version | None) -> bytes:
     return blake3(msgspec.msgpack.encode((version.revision, version.owner, version.acl, version.tags))).digest(16)
 
 
-def invalid_scope(scope: JobScope) -> str | None:
+def invalid_job_scope_reason(scope: JobScope) -> str | None:
     """Return the reason why a job scope is invalid, or None if it is valid."""
     for prefix in (scope.prefix, scope.to_prefix):
         if len(prefix.encode()) > KEY_BYTES_MAX or "\x00" in prefix:

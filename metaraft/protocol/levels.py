@@ -37,13 +37,13 @@ type _LevelFunction = Callable[[Any], int]
 _LITERAL_LEVELS = {**ADDED_ALGORITHMS, **ENTITY_KIND_LEVELS, **TARGET_KIND_LEVELS}
 
 
-def required_level(command: AnyCommand) -> int:
+def required_feature_level(command: AnyCommand) -> int:
     """Return the lowest feature level that supports the command and all fields and values that it uses."""
     return _level_functions[type(command)](command)
 
 
 @cache
-def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
+def fields_added_in_later_levels(kind: type[Struct]) -> list[tuple[str, object, int]]:
     """Return the name, default and feature level of each field that was added to a struct after its first release, in
     field order."""
     added = getattr(kind, "added", {})
@@ -58,14 +58,14 @@ def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
     ]
 
 
-def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> list[str]:
+def fields_containing_type(kind: type[Struct], wanted: Callable[[object], bool]) -> list[str]:
     """Return the names of the struct's fields whose type satisfies `wanted`, or contains such a type at any depth."""
 
     def contains(annotation: object) -> bool:
         if wanted(annotation):
             return True
         if isinstance(annotation, type) and issubclass(annotation, Struct):
-            return bool(fields_containing(annotation, wanted))
+            return bool(fields_containing_type(annotation, wanted))
         return any(
             map(contains, [annotation.__value__] if isinstance(annotation, TypeAliasType) else get_args(annotation))
         )
@@ -73,7 +73,7 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
     return [field.name for field in fields(kind) if contains(field.type)]
 
 
-class _LevelFunctions(dict[type, _LevelFunction]):
+class _FeatureLevelFunctionCache(dict[type, _LevelFunction]):
     """Maps each type to the function that computes the feature level of its values. Each function is generated on first
     use."""
 
@@ -82,7 +82,7 @@ class _LevelFunctions(dict[type, _LevelFunction]):
         return rule
 
 
-def _highest_level(values: Iterable[object]) -> int:
+def _highest_required_feature_level(values: Iterable[object]) -> int:
     level = 1
     for value in values:
         if (needed := _level_functions[type(value)](value)) > level:
@@ -90,7 +90,7 @@ def _highest_level(values: Iterable[object]) -> int:
     return level
 
 
-def _may_require_level(annotation: object) -> bool:
+def _may_require_feature_level(annotation: object) -> bool:
     return annotation in (ChecksumAlgorithm, EntityKind, TargetKind, ChunkRef) or hasattr(annotation, "added")
 
 
@@ -98,7 +98,7 @@ def _may_require_level(annotation: object) -> bool:
 def _compile_level_function(kind: type[Struct]) -> _LevelFunction:
     """Generate a function that returns the feature level that an instance of `kind` requires. For speed, it checks only
     the fields that can require a level."""
-    names, added, tuples = kind.__struct_fields__, added_fields(kind), tuple_fields(kind)
+    names, added, tuples = kind.__struct_fields__, fields_added_in_later_levels(kind), tuple_fields(kind)
     assert names[len(names) - len(added) :] == tuple(name for name, _, _ in added), "added fields follow all others"
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
     lines = [f"level = {getattr(kind, 'level_min', 1)}"]
@@ -108,7 +108,7 @@ def _compile_level_function(kind: type[Struct]) -> _LevelFunction:
     ]
     if hasattr(kind, "level_min") and "scheme" in names:
         lines.append(f"if isinstance(value.scheme, Coded): level = max(level, {CODING_LEVEL})")
-    for name in fields_containing(kind, _may_require_level):
+    for name in fields_containing_type(kind, _may_require_feature_level):
         if name in checksums:
             lines.append(f"if not has_none_added(value.{name}): level = max(level, highest(value.{name}))")
         else:
@@ -116,7 +116,7 @@ def _compile_level_function(kind: type[Struct]) -> _LevelFunction:
             lines.append("    if (needed := rules[type(inner)](inner)) > level: level = needed")
     used = {
         "rules": _level_functions,
-        "highest": _highest_level,
+        "highest": _highest_required_feature_level,
         "Coded": ErasureCoded,
         "has_none_added": {*ADDED_ALGORITHMS}.isdisjoint,
     }
@@ -125,18 +125,18 @@ def _compile_level_function(kind: type[Struct]) -> _LevelFunction:
     )
 
 
-def _register_disk_level(command: RegisterDisk) -> int:
+def _feature_level_of_register_disk(command: RegisterDisk) -> int:
     """Return the feature level that a `RegisterDisk` requires. `down_since_ms` and `seat` do not count, because the
     state machine ignores them and existing releases send them at level 1."""
     return _compile_level_function(RegisterDisk)(RegisterDisk(replace(command.disk, down_since_ms=None, seat=b"")))
 
 
-_level_functions = _LevelFunctions(
+_level_functions = _FeatureLevelFunctionCache(
     {
-        tuple: _highest_level,
-        dict: lambda items: _highest_level((*items, *items.values())),
+        tuple: _highest_required_feature_level,
+        dict: lambda items: _highest_required_feature_level((*items, *items.values())),
         str: lambda word: _LITERAL_LEVELS.get(word, 1),
         ChunkRef: lambda ref: 1 if type(ref.stored) is int else COMPRESSION_FEATURE_LEVEL,
-        RegisterDisk: _register_disk_level,
+        RegisterDisk: _feature_level_of_register_disk,
     }
 )

@@ -56,7 +56,7 @@ class DefaultRetention(msgspec.Struct, frozen=True, array_like=True, gc=False):
             return None
         return f"a default retention has 1 to {RETENTION_DAYS_MAX} days, or 1 to {RETENTION_YEARS_MAX} years"
 
-    def retention_from(self, start_ms: int) -> Retention:
+    def retention_starting_at_time(self, start_ms: int) -> Retention:
         """Return the retention of a version that is created at `start_ms`. Years are calendar years, so leap days
         count."""
         days = self.days

@@ -51,7 +51,7 @@ class Divergence(msgspec.Struct, frozen=True, array_like=True):
     index: int
     hashes: dict[int, bytes]
 
-    def correct_hash(self, leader: int, majority: int) -> bytes | None:
+    def majority_or_leader_hash(self, leader: int, majority: int) -> bytes | None:
         """Return the hash that counts as correct: the hash of a majority, or otherwise the leader's hash. Returns None
         if neither is known."""
         if not self.hashes:
@@ -273,7 +273,7 @@ class History(msgspec.Struct, frozen=True, array_like=True):
     is_outvoted: bool = False
 
     @property
-    def first_entry(self) -> int:
+    def first_described_log_index(self) -> int:
         """The first log entry that this summary describes, or 0. It has no information about earlier entries."""
         return self.committed[0].entry if self.committed else 0
 

@@ -113,7 +113,7 @@ CODED_BYTES_MIN = MIB
 sync and a row."""
 
 
-def invalid_coding(scheme: ErasureCoded) -> str | None:
+def invalid_erasure_scheme_reason(scheme: ErasureCoded) -> str | None:
     """Return the reason why an erasure coding scheme is invalid in any cluster, or None if it is valid."""
     if scheme.k >= 2 and 1 <= scheme.m <= scheme.k and scheme.disks <= FRAGMENTS_MAX:
         return None
@@ -126,7 +126,7 @@ def is_valid_scheme(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
     if scheme.pool not in POOLS:
         return False
     if isinstance(scheme, ErasureCoded):
-        return level >= CODING_LEVEL and invalid_coding(scheme) is None
+        return level >= CODING_LEVEL and invalid_erasure_scheme_reason(scheme) is None
     return 0 < scheme.n <= 255
 
 
@@ -249,7 +249,7 @@ class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_mar
     """A version that marks its key as deleted."""
 
 
-def pack_parts(parts: Sequence[tuple[int, int]]) -> bytes:
+def pack_part_numbers_and_sizes(parts: Sequence[tuple[int, int]]) -> bytes:
     """Serialize the numbers and sizes of parts into the byte string that is authenticated with the key of an encrypted
     object."""
     return len(parts).to_bytes(4) + b"".join(starmap(struct.Struct(">IQ").pack, parts))
@@ -282,9 +282,9 @@ class AssembledBody(msgspec.Struct, frozen=True, array_like=True, dict=True, tag
         return [*accumulate(map(itemgetter(1), self.parts), initial=0)]
 
     @cached_property
-    def packed_parts(self) -> bytes:
-        """The numbers and sizes of the parts, serialized by `pack_parts`."""
-        return pack_parts(self.parts)
+    def packed_part_numbers_and_sizes(self) -> bytes:
+        """The numbers and sizes of the parts, serialized by `pack_part_numbers_and_sizes`."""
+        return pack_part_numbers_and_sizes(self.parts)
 
     def part_indexes_in_range(self, start: int, stop: int) -> range:
         """Return the indexes in `parts` of the parts that overlap the byte range [start, stop)."""

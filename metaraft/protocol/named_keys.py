@@ -69,7 +69,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int = 0
     rotated_ms: int = 0
 
-    def wrapping_version(self, wrapped: WrappedKey) -> KeyVersion | None:
+    def version_that_wrapped_key(self, wrapped: WrappedKey) -> KeyVersion | None:
         """Return the version of this named key that wrapped `wrapped`, or None if no version of this key did."""
         if wrapped.key_id == self.key_id:
             for version in self.versions:

@@ -53,11 +53,11 @@ class ReplicationRuleSet(msgspec.Struct, frozen=True, array_like=True):
     targets: tuple[str, ...]
     routes: tuple[ReplicationRoute, ...]
 
-    def routes_to(self, target: str) -> list[ReplicationRoute]:
+    def rules_for_target(self, target: str) -> list[ReplicationRoute]:
         return [route for route in self.routes if route.target == target]
 
 
-def matching_route(
+def matching_replication_rule(
     routes: Iterable[ReplicationRoute], target: str, key: str, tags: Mapping[str, str]
 ) -> ReplicationRoute | None:
     """Return the first rule that replicates a version with this key and these tags to `target`, or None."""

@@ -24,7 +24,7 @@ Rules:
 * A member that is not the leader is excluded until all other members were tried. After a round without a leader the
   call backs off.
 * A silent member is excluded at the end of the attempt, or as soon as a majority follows another leader
-  (`majority_leader`).
+  (`leader_followed_by_majority`).
 """
 
 import math
@@ -41,7 +41,7 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import AuthorizedObjects, Envelope
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.messages import (
     MemberStatus,
     Method,
@@ -136,13 +136,13 @@ class ClusterView:
         self._seen_at = 0.0
         self._extension_s = self._extension_until = 0.0
 
-    def set_slots(self, slots: Sequence[int]) -> None:
+    def set_member_slots(self, slots: Sequence[int]) -> None:
         """Update the set of member slots after members were added or removed."""
         self._connected = {slot: self._connected.get(slot, False) for slot in slots}
         if self.leader not in self._connected:
             self.leader = None
 
-    def connection_changed(self, slot: int, connected: bool) -> None:
+    def record_connection_state(self, slot: int, connected: bool) -> None:
         if slot in self._connected:
             self._connected[slot] = connected
         if not connected and self.leader == slot:
@@ -171,7 +171,7 @@ class ClusterView:
         """Record the access revision at which a query was answered, and return its result. Raises Refused or
         Unavailable if the result is `Failed`."""
         if access_revision > self.access_changes.revision:
-            self.access_changes = self.access_changes.extended_to(access_revision, changed)
+            self.access_changes = self.access_changes.extended_to_revision(access_revision, changed)
         if isinstance(answer, Failed):
             raise exception_for_failure(answer)
         return answer
@@ -269,7 +269,7 @@ class RetryState:
             self.may_have_happened |= self.sent.method == Method.COMMIT
         elif error.code not in _RETRYABLE:
             raise self._final_error(error) from error
-        self.exclude(error)
+        self.exclude_last_tried_member(error)
 
     def record_response(self, now: float) -> None:
         """Record that the member has responded. Unless the request was a status request, this proves that the member is
@@ -277,7 +277,7 @@ class RetryState:
         if self.sent.method != Method.STATUS:
             self._members.leader, self._members.quorum_at = self.sent.slot, now
 
-    def exclude(self, error: TrilithError) -> None:
+    def exclude_last_tried_member(self, error: TrilithError) -> None:
         """Exclude the member that received the last attempt from this call's retries, until all other members have been
         tried."""
         self._last = error
@@ -316,7 +316,7 @@ class CommitCall[R]:
         self._members = members
         self._retries = RetryState(members, deadline)
         self._command = cast(AnyCommand, command)
-        self._version = max(required_level(self._command), 2 if access_revision or objects else 1)
+        self._version = max(required_feature_level(self._command), 2 if access_revision or objects else 1)
         self._key = key
         self._deadline = deadline
         self._space = space
@@ -370,7 +370,9 @@ class CommitCall[R]:
             if status.state_time_ms:
                 self._members.record_state_time(status.state_time_ms, now)
             else:
-                self._retries.exclude(Unavailable("NotLeader", f"the member {status.name} has not found a leader yet"))
+                self._retries.exclude_last_tried_member(
+                    Unavailable("NotLeader", f"the member {status.name} has not found a leader yet")
+                )
             return None
         answer = decode_commit_response(body)
         self._members.record_state_time(answer.state_time_ms, now)
@@ -451,7 +453,7 @@ def overloaded_error() -> Unavailable:
     return Unavailable("Overloaded", "the metadata members have a quorum, but were too busy to respond in time")
 
 
-def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:
+def leader_followed_by_majority(statuses: Iterable[MemberStatus], slots: int) -> int | None:
     """Return the slot that a majority of the `slots` members follows in the same term, or None. That member is the
     leader, or was recently."""
     named = Counter((status.term, status.leader) for status in statuses if status.leader is not None)

@@ -1,8 +1,8 @@
 """Data types for rewrites: how a version should be stored, the queued versions, and the progress of a bucket. Does no
 I/O.
 
-All code that compares stored parts with their bucket's settings must use `storage_goal`, so that no worker undoes the
-work of another. All code that changes the goal of a version must start a conversion of that version
+All code that compares stored parts with their bucket's settings must use `target_storage_format`, so that no worker
+undoes the work of another. All code that changes the goal of a version must start a conversion of that version
 (`metaraft.state.conversion`).
 """
 
@@ -53,7 +53,7 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
         """Return whether an object part already has the redundancy scheme that it should have."""
         return part.scheme == scheme_for_part(self.scheme, part.size)
 
-    def scheme_reachable_by_move(self, part: Part | PartHead) -> Replicated | None:
+    def scheme_reachable_without_rewrite(self, part: Part | PartHead) -> Replicated | None:
         """Return the part's target scheme if only the number of replicas differs, so that moving its references is
         enough. Otherwise return None."""
         scheme = self.scheme_for_size(part.size)
@@ -62,10 +62,12 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
 
     def needs_rewrite(self, part: Part | PartHead) -> bool:
         """Return whether an object part can reach its target redundancy scheme only by writing new files."""
-        return part.size > 0 and not self.has_target_scheme(part) and self.scheme_reachable_by_move(part) is None
+        return (
+            part.size > 0 and not self.has_target_scheme(part) and self.scheme_reachable_without_rewrite(part) is None
+        )
 
 
-def storage_goal(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
+def target_storage_format(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
     """Return the format in which a version or an upload in this bucket should be stored. An upload keeps its chunks
     until it is completed."""
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
@@ -84,7 +86,7 @@ def storage_goal(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
 
 def is_certainly_in_target_format(bucket: Bucket, version: Version) -> bool:
     """Return True if a quick test shows that a version is stored in the bucket's target format, which is the case for
-    most new versions. If it returns False, only `storage_goal` can decide."""
+    most new versions. If it returns False, only `target_storage_format` can decide."""
     if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:
         return False
     if type(body := version.body) is not Parts:

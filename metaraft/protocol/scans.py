@@ -41,7 +41,7 @@ class ScanTally(msgspec.Struct, array_like=True):
         return sum(self.by_spare.values())
 
     @property
-    def remaining_work(self) -> int:
+    def remaining_repair_work(self) -> int:
         """The amount of repair work that is left for the next scan. Lost chunks do not count, because they cannot be
         repaired."""
         return self.under_replicated - self.lost + self.moving + self.surplus

@@ -68,7 +68,7 @@ class FilterMatcher:
         )
         self._types = None if wanted.content_type is None else _parse_media_type(wanted.content_type)
 
-    def accepts_entry(self, key: str, size: int, created_ms: int, content_type: str) -> bool:
+    def accepts_key_size_time_and_type(self, key: str, size: int, created_ms: int, content_type: str) -> bool:
         """Return whether an object meets the conditions on its key, size, creation time and content type."""
         wanted = self._wanted
         return (
@@ -76,17 +76,19 @@ class FilterMatcher:
             and (wanted.smaller is None or size < wanted.smaller)
             and (wanted.before_ms is None or created_ms < wanted.before_ms)
             and (wanted.after_ms is None or created_ms > wanted.after_ms)
-            and (self._types is None or _has_all_pairs(_parse_media_type(content_type), self._types))
+            and (self._types is None or _has_all_key_value_pairs(_parse_media_type(content_type), self._types))
             and (self._match is None or self._match(key.rpartition("/")[2]) is not None)
             and (self._path is None or self._path(key) is not None)
         )
 
-    def accepts_attributes(self, tags: Mapping[str, str], metadata: Mapping[str, str]) -> bool:
+    def accepts_tags_and_metadata(self, tags: Mapping[str, str], metadata: Mapping[str, str]) -> bool:
         """Return whether an object meets the conditions on its tags and user metadata."""
-        return _has_all_pairs(tags, self._wanted.tags) and _has_all_pairs(metadata, self._wanted.metadata)
+        return _has_all_key_value_pairs(tags, self._wanted.tags) and _has_all_key_value_pairs(
+            metadata, self._wanted.metadata
+        )
 
 
-def _has_all_pairs(actual: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
+def _has_all_key_value_pairs(actual: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
     return all(name in actual and value in (ANY_VALUE, actual[name]) for name, value in wanted.items())
 
 

@@ -49,7 +49,7 @@ class Share(msgspec.Struct, frozen=True, array_like=True):
     def has_slice(self, number: int) -> bool:
         return bool(self.slices >> number & 1)
 
-    def has_key(self, bucket_id: int, key: bytes) -> bool:
+    def covers_object_key(self, bucket_id: int, key: bytes) -> bool:
         return self.slices == ALL_SLICES or self.has_slice(slice_of_key(bucket_id, key))
 
     @property
@@ -89,7 +89,7 @@ class BlockingReasons(NamedTuple):
     def slices_by_reason(self) -> dict[str, int]:
         return self.slices or ({self.summary: ALL_SLICES} if self.summary else {})
 
-    def reason_for_share(self, share: Share) -> str | None:
+    def reason_for_work_share(self, share: Share) -> str | None:
         """Return the reason why the work that is assigned to one steward (`share`) is blocked, or an empty string if it
         is not blocked. Returns None if different parts (slices) of that work have different reasons."""
         for text, slices in self.slices_by_reason.items():

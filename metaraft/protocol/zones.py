@@ -73,14 +73,14 @@ class Zones:
     def survives_zone_loss(self, holders: Iterable[bytes]) -> bool:
         """Return whether at least one replica on these disks survives the loss of any one zone."""
         counted = self.by_disk.keys() & holders
-        return len(self._zones_of(counted) if self._has_enough_zones else counted) > 1
+        return len(self._zones_of_disks(counted) if self._has_enough_zones else counted) > 1
 
     def is_stripe_durable(self, scheme: ErasureCoded, holders: Sequence[Iterable[bytes]]) -> bool:
         """Return whether k distinct fragments survive the loss of any one zone. `holders` has the disks of each
         fragment."""
-        return self.worst_domain_loss(holders)[1] >= scheme.k
+        return self.worst_failure_domain_loss(holders)[1] >= scheme.k
 
-    def worst_domain_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
+    def worst_failure_domain_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
         """Return the failure domain whose loss leaves the fewest distinct fragments of a stripe, and the number of
         fragments left."""
         domains = [{self.failure_domain(disk_id) for disk_id in disks if disk_id in self.by_disk} for disks in holders]
@@ -95,9 +95,9 @@ class Zones:
     def can_store_stripe(self, scheme: ErasureCoded, disk_ids: Iterable[bytes]) -> bool:
         """Return whether these disks can store a complete, durable stripe, with one fragment per disk and at most m per
         zone."""
-        return self.fragments_max(scheme, disk_ids) >= scheme.disks
+        return self.storable_fragments_max(scheme, disk_ids) >= scheme.disks
 
-    def fragments_max(self, scheme: ErasureCoded, disk_ids: Iterable[bytes]) -> int:
+    def storable_fragments_max(self, scheme: ErasureCoded, disk_ids: Iterable[bytes]) -> int:
         """Return how many fragments of a durable stripe these disks can store, with one fragment per disk and at most m
         per zone."""
         per_domain = Counter(map(self.failure_domain, self.by_disk.keys() & disk_ids))
@@ -112,8 +112,10 @@ class Zones:
         counted = self.by_disk.keys() & holders
         missing = max(0, scheme.disks - len(counted))
         if scheme.pool not in self._zone_counts:
-            self._zone_counts[scheme.pool] = len(self._zones_of(self.by_disk.keys() & self.pool_disk_ids(scheme.pool)))
-        return len(self._zones_of(counted)) + missing < min(scheme.disks, self._zone_counts[scheme.pool])
+            self._zone_counts[scheme.pool] = len(
+                self._zones_of_disks(self.by_disk.keys() & self.pool_disk_ids(scheme.pool))
+            )
+        return len(self._zones_of_disks(counted)) + missing < min(scheme.disks, self._zone_counts[scheme.pool])
 
-    def _zones_of(self, disk_ids: Iterable[bytes]) -> set[str]:
+    def _zones_of_disks(self, disk_ids: Iterable[bytes]) -> set[str]:
         return set(map(self.by_disk.__getitem__, disk_ids))

@@ -31,19 +31,30 @@ from metaraft.protocol.queries.objects import (
     VersionsFound,
 )
 from metaraft.protocol.results import Failed
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, common_prefix_of, row_key_after_object, span_after_marker
-from metaraft.query.list_objects import decode_version_head, decode_version_without_body, entry_bytes, listed_object
+from metaraft.query.key_ranges import (
+    PAGE_BYTES_MAX,
+    RowSpan,
+    common_prefix_of_key,
+    row_key_after_object,
+    row_range_after_marker,
+)
+from metaraft.query.list_objects import (
+    decode_version_head,
+    decode_version_without_body,
+    listed_object,
+    listing_entry_bytes,
+)
 from metaraft.query.list_versions import listed_version, marker_revision
-from metaraft.rows.bucket_snapshots.differences import compare_views
+from metaraft.rows.bucket_snapshots.differences import compare_bucket_views
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.timeline import (
     Timeline,
     decode_timeline,
     is_snapshot_maintenance_due,
     oldest_history_time,
+    read_bucket_timeline,
     read_state_and_revision,
-    revision_at,
-    timeline_of,
+    revision_at_snapshot_or_time,
 )
 from metaraft.rows.bucket_snapshots.versions import preserved_usage_key, read_usage_total, revision_from_row_key
 from metaraft.rows.bucket_snapshots.view import BucketView, MergedRow
@@ -71,7 +82,7 @@ def get_snapshots(rows: Reader, bucket: Bucket, _query: GetSnapshots, _rows_max:
         ListedSnapshot(one, read_usage_total(rows, preserved_usage_key(bucket, one.revision, one.revision)))
         for one in snapshots_of(rows, bucket)
     )
-    return SnapshotsFound(_snapshot_summary(rows, bucket, timeline_of(rows, bucket)), listed)
+    return SnapshotsFound(_snapshot_summary(rows, bucket, read_bucket_timeline(rows, bucket)), listed)
 
 
 def list_snapshot_summaries(
@@ -111,7 +122,9 @@ def list_objects_in_past_state(view: BucketView, query: ListObjects, rows_max: i
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, revision = query.after.encode().partition(_NUL)
     is_within_key = revision.isdigit() and len(revision) <= len(str(REVISION_MAX))
-    span = _span_after_marker(view, prefix, b"" if nul else delimiter, marker, int(revision) if is_within_key else None)
+    span = _row_range_after_marker(
+        view, prefix, b"" if nul else delimiter, marker, int(revision) if is_within_key else None
+    )
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return ObjectsFound((), (), None, view.bucket)
@@ -132,14 +145,14 @@ def list_objects_in_past_state(view: BucketView, query: ListObjects, rows_max: i
                 after if is_full else b"%s\x00%d" % (key, revision_from_row_key(step.row_key)),
             )
         elif head is None or head.is_delete_marker:
-            after = after if is_full else key + (_NUL if common_prefix_of(key, prefix, delimiter) else b"")
-        elif (group := common_prefix_of(key, prefix, delimiter)) is None:
+            after = after if is_full else key + (_NUL if common_prefix_of_key(key, prefix, delimiter) else b"")
+        elif (group := common_prefix_of_key(key, prefix, delimiter)) is None:
             attributes = (
                 decode_version_without_body(_encoded_version_in_view(view, step)) if query.with_attributes else None
             )
             objects.append(listed_object(view.rows, key.decode(), head, attributes))
             after = key
-            bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
+            bytes_left -= len(key) + len(head.content_type) if attributes is None else listing_entry_bytes(objects[-1])
         else:
             prefixes.append(group.decode())
             position, after = prefix_range_end(view.base + group), group
@@ -151,7 +164,7 @@ def list_versions_in_past_state(view: BucketView, query: ListVersions, rows_max:
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)
     revision = marker_revision(view, marker, query)
-    span = _span_after_marker(view, prefix, b"" if nul else delimiter, marker, revision)
+    span = _row_range_after_marker(view, prefix, b"" if nul else delimiter, marker, revision)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return VersionsFound(view.bucket, (), (), None)
@@ -165,7 +178,7 @@ def list_versions_in_past_state(view: BucketView, query: ListVersions, rows_max:
             return VersionsFound(view.bucket, tuple(versions), tuple(prefixes), after)
         rows_left -= 1
         key = step.row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]
-        position, group = step.following, common_prefix_of(key, prefix, delimiter)
+        position, group = step.following, common_prefix_of_key(key, prefix, delimiter)
         if step.value is None:
             after = (
                 after if is_full else ((key + (_NUL if group else b"")).decode(), revision_from_row_key(step.row_key))
@@ -192,18 +205,18 @@ def _encoded_version_in_view(view: BucketView, step: MergedRow) -> bytes:
     return encode_row(view.decode_version((step.row_key, step.value))) if view.has_previous_attributes else step.value
 
 
-def _span_after_marker(
+def _row_range_after_marker(
     view: BucketView, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None
 ) -> RowSpan | None:
     """Return the range of rows that follow the version `revision` of the key `marker`, or all its versions if
     `revision` is None."""
     if revision is None:
-        return span_after_marker(view.base, prefix, delimiter, marker)
+        return row_range_after_marker(view.base, prefix, delimiter, marker)
     row_key = version_key(view.base + marker + _NUL, min(max(revision, 0), REVISION_MAX))
-    return span_after_marker(view.base, prefix, delimiter, marker, lambda: row_key + _NUL)
+    return row_range_after_marker(view.base, prefix, delimiter, marker, lambda: row_key + _NUL)
 
 
-def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
+def diff_bucket_states(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
     """Return one page of the keys that differ between two states of a bucket. Each key costs up to four row reads: a
     live row and a preserved row in each state."""
     old, new = (view_at_snapshot_or_time(rows, bucket, point) for point in (query.old, query.new))
@@ -216,7 +229,7 @@ def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) 
         return DiffFound(bucket, (), None)
     found: list[Difference] = []
     limit, bytes_left = min(max(query.limit, 1), LIST_LIMIT_MAX), PAGE_BYTES_MAX
-    keys = compare_views(old, new, prefix, after)
+    keys = compare_bucket_views(old, new, prefix, after)
     for one in islice(keys, max(1, rows_max // 4)):
         after = one.key
         if one.changed:
@@ -231,7 +244,7 @@ def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) 
 
 
 def view_at_snapshot_or_time(rows: Reader, bucket: Bucket, point: Point | None) -> BucketView | Failed:
-    revision = None if point is None else revision_at(rows, bucket, point)
+    revision = None if point is None else revision_at_snapshot_or_time(rows, bucket, point)
     return revision if isinstance(revision, Failed) else BucketView(rows, bucket, revision)
 
 

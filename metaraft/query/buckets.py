@@ -6,7 +6,15 @@ from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.query.frequent import bucket_usage
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import BUCKET_NAME_CHARACTERS_MAX, decode_bucket, decode_name, rows_with_prefix
-from metaraft.rows.schema import Kind, Reader, bucket_key, bucket_name_key, kind_prefix, prefix_range_end, setting_key
+from metaraft.rows.schema import (
+    Kind,
+    Reader,
+    bucket_key,
+    bucket_name_key,
+    bucket_setting_key,
+    kind_prefix,
+    prefix_range_end,
+)
 
 
 def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -> BucketsFound:
@@ -51,7 +59,7 @@ def _read_bucket_settings(
     Most buckets have no settings. The buckets are therefore visited in row order, so that one seek skips all
     consecutive buckets without settings.
     """
-    begins = [setting_key(bucket.space, bucket.bucket_id, "") for bucket in buckets]
+    begins = [bucket_setting_key(bucket.space, bucket.bucket_id, "") for bucket in buckets]
     found: dict[bytes, dict[str, bytes]] = {}
     size, stop, next_key = 0, prefix_range_end(kind_prefix(Kind.SETTING)), b""
     for begin in sorted(begins):

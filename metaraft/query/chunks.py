@@ -28,11 +28,10 @@ from metaraft.protocol.queries.chunks import (
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.scans import SliceScan
 from metaraft.protocol.slices import SLICES
-from metaraft.query.key_ranges import scan_after
+from metaraft.query.key_ranges import scan_prefix_after_cursor
 from metaraft.rows.lookups import (
     RegisteredDisks,
     all_disks,
-    chunk_schemes,
     decode_bucket,
     decode_chunk,
     decode_stripe,
@@ -40,6 +39,7 @@ from metaraft.rows.lookups import (
     describe_stripe,
     find_part,
     rows_with_prefix,
+    schemes_with_chunk_rows,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -51,7 +51,7 @@ from metaraft.rows.schema import (
     Reader,
     bucket_key,
     chunk_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     parse_scheme,
     part_number,
     prefix_range_end,
@@ -97,10 +97,10 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
     left = min(max(query.limit, 1), CHUNKS_PER_PAGE_MAX)
     if query.disks or query.lacking:
         return _search_chunks(rows, space, query, left, min(rows_max, SEARCH_ROWS_MAX))
-    registered, schemes = RegisteredDisks(rows), chunk_schemes(rows, space)
+    registered, schemes = RegisteredDisks(rows), schemes_with_chunk_rows(rows, space)
     chunks: list[ListedChunk] = []
     last, garbage_bytes = b"", 0
-    for rows_read, (key, value) in enumerate(_chunk_rows(rows, space, query)):
+    for rows_read, (key, value) in enumerate(_chunk_rows_after_cursor(rows, space, query)):
         if rows_read == rows_max or left <= 0:
             return ChunksFound(tuple(chunks), last, garbage_bytes)
         last = key[_SPACE_BYTES:]
@@ -122,15 +122,15 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
     return ChunksFound(tuple(chunks), None, garbage_bytes)
 
 
-def _chunk_rows(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[bytes, bytes]]:
+def _chunk_rows_after_cursor(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[bytes, bytes]]:
     """Yield the chunk rows after the query's cursor, limited to the query's slice (range of chunk ids) if it has one. A
     slice is one contiguous range of rows under each scheme."""
     begin = space_key(space, Kind.CHUNK)
     if query.slice_number is None:
-        yield from scan_after(rows, begin, query.cursor)
+        yield from scan_prefix_after_cursor(rows, begin, query.cursor)
         return
     first_bytes = range(256)[query.slice_number * 256 // SLICES :][: 256 // SLICES]
-    for scheme in chunk_schemes(rows, space):
+    for scheme in schemes_with_chunk_rows(rows, space):
         start = max(scheme + bytes(first_bytes[:1]), query.cursor + b"\x00")
         yield from rows.scan(begin + start, prefix_range_end(begin + scheme + bytes(first_bytes[-1:])))
 
@@ -140,11 +140,11 @@ def _search_chunks(rows: Reader, space: int, query: ListChunks, left: int, rows_
     fragments is listed at the row of its first missing fragment."""
     registered = {disk.disk_id for disk in all_disks(rows) if disk.state != "removed"}
     available, wanted = registered.difference(query.absent), {*query.disks}
-    schemes = {scheme: parse_scheme(scheme) for scheme in chunk_schemes(rows, space)}
+    schemes = {scheme: parse_scheme(scheme) for scheme in schemes_with_chunk_rows(rows, space)}
     copies = {name: 1 if isinstance(scheme, ErasureCoded) else scheme.disks for name, scheme in schemes.items()}
     found: dict[tuple[Scheme, bytes], ListedChunk] = {}
     last = b""
-    for rows_read, (key, value) in enumerate(_chunk_rows(rows, space, query)):
+    for rows_read, (key, value) in enumerate(_chunk_rows_after_cursor(rows, space, query)):
         if rows_read == rows_max or left <= 0:
             return ChunksFound(tuple(found.values()), last)
         last, chunk = key[_SPACE_BYTES:], decode_chunk(value)
@@ -167,14 +167,14 @@ def _search_chunks(rows: Reader, space: int, query: ListChunks, left: int, rows_
     return ChunksFound(tuple(found.values()), None)
 
 
-def get_slice_scans(rows: Reader, space: int, query: GetSliceScans, _rows_max: int) -> SliceScansFound:
+def get_repair_scan_progress(rows: Reader, space: int, query: GetSliceScans, _rows_max: int) -> SliceScansFound:
     stored = (_decode_slice_scan(value) for _, value in rows_with_prefix(rows, space_key(space, Kind.SLICE_SCAN)))
     return SliceScansFound(tuple(one for one in stored if one.scan == query.scan))
 
 
 def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> ChunksByIdFound:
     """Look up the referenced chunks for as many of the query's ids as fit into one response."""
-    registered, schemes = RegisteredDisks(rows), chunk_schemes(rows, space)
+    registered, schemes = RegisteredDisks(rows), schemes_with_chunk_rows(rows, space)
     found: dict[tuple[bytes, bytes], ListedChunk] = {}
     answered = files = 0
     for name in query.ids[:CHUNKS_PER_PAGE_MAX]:
@@ -225,7 +225,7 @@ def _is_counted_under_another_scheme(rows: Reader, space: int, schemes: list[byt
     return any(row is not None and (scheme < own or decode_chunk(row).count) for scheme, row in others)
 
 
-def count_garbage(rows: Reader, space: int, query: CountGarbage, rows_max: int) -> GarbageCounted:
+def count_garbage_chunks(rows: Reader, space: int, query: CountGarbage, rows_max: int) -> GarbageCounted:
     """Count one page of unreferenced chunks (ZERO rows). The returned cursor is the first row of the next page."""
     found = rows.scan(space_key(space, Kind.ZERO) + query.cursor, unreferenced_chunk_key(space, query.before, b"", b""))
     keys = [key for key, _ in islice(found, rows_max + 1)]
@@ -234,9 +234,9 @@ def count_garbage(rows: Reader, space: int, query: CountGarbage, rows_max: int) 
     return GarbageCounted(len(keys), oldest, cursor)
 
 
-def list_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:
+def list_chunk_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:
     """Return one page of versions and uploads, with the ids of the chunks that they reference."""
-    if query.prefix and (reason := invalid_object_key(query.prefix, query.prefix.encode())):
+    if query.prefix and (reason := invalid_object_key_reason(query.prefix, query.prefix.encode())):
         return refused("BadQuery", f"the prefix is not valid in an object key: {reason}")
     position, listed = b"", 0
     if query.cursor:
@@ -247,13 +247,13 @@ def list_references(rows: Reader, space: int, query: ListReferences, rows_max: i
         (listed,) = _CURSOR.unpack_from(query.cursor)
     budget = _PageBudget(min(max(query.limit, 1), REFERENCES_PER_PAGE_MAX), min(rows_max, PART_ROWS_PER_PAGE_MAX))
     found: list[ChunkReferences] = []
-    for key, value in _rows_with_parts(rows, space, query, position):
+    for key, value in _version_and_upload_rows(rows, space, query, position):
         if key != position:
             listed = 0
         if budget.is_exhausted:
             return ReferencesFound(tuple(found), _CURSOR.pack(listed) + key)
         budget.rows -= 1
-        head, parts = _reference_and_parts(rows, space, key, value, listed)
+        head, parts = _decode_referrer_and_parts(rows, space, key, value, listed)
         for scheme, chunks in parts:
             if chunks:
                 found.append(msgspec.structs.replace(head, scheme=scheme, chunk_ids=_unique_chunk_ids(chunks)))
@@ -265,11 +265,12 @@ def list_references(rows: Reader, space: int, query: ListReferences, rows_max: i
     return ReferencesFound(tuple(found), None)
 
 
-def all_references(rows: Reader, space: int) -> Iterator[ChunkReferences]:
-    """Yield all chunk references in `rows` by paging through `list_references`. Used for the rows of a backup file."""
+def all_chunk_references(rows: Reader, space: int) -> Iterator[ChunkReferences]:
+    """Yield all chunk references in `rows` by paging through `list_chunk_references`. Used for the rows of a backup
+    file."""
     cursor: bytes | None = b""
     while cursor is not None:
-        page = list_references(rows, space, ListReferences(cursor), PART_ROWS_PER_PAGE_MAX)
+        page = list_chunk_references(rows, space, ListReferences(cursor), PART_ROWS_PER_PAGE_MAX)
         assert isinstance(page, ReferencesFound), "the cursor of a previous page must be accepted"
         yield from page.references
         cursor = page.cursor
@@ -288,7 +289,9 @@ class _PageBudget:
         return self.references <= 0 or self.rows <= 0
 
 
-def _rows_with_parts(rows: Reader, space: int, query: ListReferences, position: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _version_and_upload_rows(
+    rows: Reader, space: int, query: ListReferences, position: bytes
+) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of versions, of uploads and of versions that only snapshots retain, starting at the row key
     `position`."""
     for kind in _KINDS_WITH_PARTS:
@@ -300,7 +303,7 @@ def _rows_with_parts(rows: Reader, space: int, query: ListReferences, position: 
             yield from rows.scan(max(begin, position), stop)
 
 
-def _reference_and_parts(
+def _decode_referrer_and_parts(
     rows: Reader, space: int, key: bytes, value: bytes, skip: int
 ) -> tuple[ChunkReferences, Iterator[_Part]]:
     """Decode the row of a version or upload. Returns a `ChunkReferences` without chunk ids, and an iterator over its

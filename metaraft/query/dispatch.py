@@ -44,7 +44,7 @@ from metaraft.query import (
     users,
 )
 from metaraft.query.bucket_snapshots import (
-    diff_bucket,
+    diff_bucket_states,
     get_snapshots,
     list_snapshot_summaries,
 )
@@ -54,24 +54,24 @@ from metaraft.query.frequent import (
     FREQUENT_QUERY_FUNCTIONS,
     QueryFunction,
     bucket_usage,
-    with_bucket,
-    with_bucket_or_alias,
+    with_bucket_lookup,
+    with_bucket_or_alias_lookup,
 )
-from metaraft.query.full_pages import fill_page
-from metaraft.query.jobs import list_job_pairs, list_jobs
+from metaraft.query.full_pages import fill_listing_page
+from metaraft.query.jobs import list_job_source_target_pairs, list_jobs
 from metaraft.query.slices import list_steward_shares
 from metaraft.query.stripes import list_erasure_schemes
-from metaraft.rows.classes import all_classes
+from metaraft.rows.classes import all_storage_classes
 from metaraft.rows.lookups import (
     access_changes_since,
     all_disks,
-    chunk_schemes,
     decode_chunk,
     decode_space,
     decode_usage,
     find_bucket,
     read_cluster_state,
     rows_with_prefix,
+    schemes_with_chunk_rows,
 )
 from metaraft.rows.overlay import DryRunOverlay
 from metaraft.rows.pause import is_paused
@@ -157,11 +157,11 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
     )
 
 
-def _fill_page(rows: Reader, space: int, query: FillPage, rows_max: int) -> QueryResult:
+def _fill_listing_page(rows: Reader, space: int, query: FillPage, rows_max: int) -> QueryResult:
     def scan(listing: Listing) -> Page | Failed:
         return cast("Page | Failed", _QUERY_FUNCTIONS[type(listing)](rows, space, listing, rows_max))
 
-    return fill_page(rows, query, scan)
+    return fill_listing_page(rows, query, scan)
 
 
 def _no_such_space(space: int) -> Failed:
@@ -188,7 +188,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
             repair=None if repair is None else _decode_repair(repair),
             converting=rows.first(conversions, prefix_range_end(conversions)) is not None,
             clock=state.clock,
-            classes=all_classes(rows),
+            classes=all_storage_classes(rows),
             paused=is_paused(rows),
             level=state.level,
         ),
@@ -196,7 +196,7 @@ def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_m
     )
 
 
-def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, rows_max: int) -> QueryResult:
+def _find_orphan_chunks(rows: Reader, space: int, query: queries.chunks.FindOrphans, rows_max: int) -> QueryResult:
     row = rows.get(space_key(space))
     if row is None:
         return _no_such_space(space)
@@ -204,7 +204,7 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
         return refused(
             "TooManyChunks", f"the query lists {len(query.chunk_ids)} chunks, but at most {rows_max} are allowed"
         )
-    schemes = chunk_schemes(rows, space)
+    schemes = schemes_with_chunk_rows(rows, space)
     orphans: list[bytes] = []
     known: list[bytes] = []
     needed: dict[bytes, tuple[int, tuple[bytes, ...]]] = {}
@@ -260,57 +260,57 @@ _QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.buckets.GetUsage: _get_usage,
     queries.buckets.ListBuckets: list_buckets,
     queries.stripes.ListErasureSchemes: list_erasure_schemes,
-    queries.chunks.CountGarbage: chunks.count_garbage,
-    queries.chunks.FindOrphans: _find_orphans,
-    queries.chunks.GetSliceScans: chunks.get_slice_scans,
+    queries.chunks.CountGarbage: chunks.count_garbage_chunks,
+    queries.chunks.FindOrphans: _find_orphan_chunks,
+    queries.chunks.GetSliceScans: chunks.get_repair_scan_progress,
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
-    queries.chunks.ListReferences: chunks.list_references,
-    DiffBucket: with_bucket(diff_bucket),
-    FillPage: _fill_page,
+    queries.chunks.ListReferences: chunks.list_chunk_references,
+    DiffBucket: with_bucket_lookup(diff_bucket_states),
+    FillPage: _fill_listing_page,
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
-    queries.feeds.GetFeed: with_bucket(feeds.get_feed),
+    queries.feeds.GetFeed: with_bucket_lookup(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,
-    queries.feeds.ReadChanges: feeds.read_changes,
-    WatchFeeds: feeds.watch_feeds,
+    queries.feeds.ReadChanges: feeds.read_feed_changes,
+    WatchFeeds: feeds.find_changed_feeds,
     queries.backups.ListBackups: backups.list_backups,
     queries.edges.ListEdges: edges.list_edges,
-    queries.edges.ReadEvictions: edges.read_evictions,
-    queries.lifecycle.GetLifecycle: with_bucket_or_alias(lifecycle.get_lifecycle),
+    queries.edges.ReadEvictions: edges.read_cache_evictions,
+    queries.lifecycle.GetLifecycle: with_bucket_or_alias_lookup(lifecycle.get_lifecycle),
     queries.lifecycle.ListLifecycleScans: lifecycle.list_lifecycle_scans,
-    queries.lifecycle.SampleKeys: with_bucket(lifecycle.sample_keys),
+    queries.lifecycle.SampleKeys: with_bucket_lookup(lifecycle.sample_evenly_spaced_keys),
     queries.named_keys.GetNamedKey: named_keys.get_named_key,
-    queries.named_keys.FindOutdatedKeys: named_keys.find_outdated_keys,
+    queries.named_keys.FindOutdatedKeys: named_keys.find_uses_of_outdated_keys,
     queries.named_keys.ListNamedKeys: named_keys.list_named_keys,
     queries.users.GetAccessKey: users.get_access_key,
     queries.users.GetUser: users.get_user,
     queries.users.ListUsers: users.list_users,
     queries.chunks.GetSpace: _get_space,
-    queries.buckets.GetBucketAccess: with_bucket_or_alias(identities.get_bucket_access),
-    GetSnapshots: with_bucket(get_snapshots),
+    queries.buckets.GetBucketAccess: with_bucket_or_alias_lookup(identities.get_bucket_access),
+    GetSnapshots: with_bucket_lookup(get_snapshots),
     ListSnapshotSummaries: list_snapshot_summaries,
     ListJobs: list_jobs,
-    ListJobPairs: list_job_pairs,
-    queries.inventory.GetInventories: with_bucket_or_alias(inventory.get_inventories),
+    ListJobPairs: list_job_source_target_pairs,
+    queries.inventory.GetInventories: with_bucket_or_alias_lookup(inventory.get_inventories),
     queries.inventory.ListInventories: inventory.list_inventories,
-    queries.inventory.GetReportFiles: with_bucket(inventory.get_report_files),
-    GetQuotas: with_bucket_or_alias(quotas.get_quotas),
+    queries.inventory.GetReportFiles: with_bucket_lookup(inventory.get_report_files),
+    GetQuotas: with_bucket_or_alias_lookup(quotas.get_quotas),
     ListQuotas: quotas.list_quotas,
     GetSignOuts: lambda rows, _space, query, _rows_max: effective_sign_outs(rows, query.owner),
     DryRunCommand: _dry_run_command,
     ListStewardShares: list_steward_shares,
     ListRewrites: rewrites.list_rewrites,
-    ListQueuedRewrites: with_bucket(rewrites.list_queued_rewrites),
-    GetQueuedVersion: with_bucket(rewrites.get_queued_version),
-    EstimateRewrite: with_bucket(rewrites.estimate_rewrite),
+    ListQueuedRewrites: with_bucket_lookup(rewrites.list_queued_rewrites),
+    GetQueuedVersion: with_bucket_lookup(rewrites.get_version_queued_for_rewrite),
+    EstimateRewrite: with_bucket_lookup(rewrites.estimate_rewrite),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
     GetNodeKeys: node_keys.get_node_keys,
-    GetReplication: with_bucket_or_alias(replication.get_replication),
+    GetReplication: with_bucket_or_alias_lookup(replication.get_replication),
     ListLinks: replication.list_links,
-    ListDifferences: replication.list_differences,
-    ListBacklog: replication.list_backlog,
-    access.GetIdentity: identities.get_identity,
+    ListDifferences: replication.list_verification_differences,
+    ListBacklog: replication.list_replication_backlog,
+    access.GetIdentity: identities.get_access_key_identity,
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,
     access.ListEntities: entities.list_entities,

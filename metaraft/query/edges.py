@@ -7,7 +7,13 @@ from metaraft.protocol.feed import Feed
 from metaraft.protocol.queries.edges import CacheTag, EdgesFound, EvictionsFound, ListEdges, ReadEvictions, cache_tag
 from metaraft.query.feeds import newest_revision
 from metaraft.rows.edges import all_edges, find_edge
-from metaraft.rows.feeds import changed_feeds_of, changes_after, decode_change, feed_of, feeds_from_bucket_id
+from metaraft.rows.feeds import (
+    changed_feeds_of,
+    decode_change,
+    feed_changes_after_cursor,
+    feed_of,
+    feeds_from_bucket_id,
+)
 from metaraft.rows.lookups import access_revision, read_cluster_state
 from metaraft.rows.schema import Reader
 
@@ -20,7 +26,7 @@ def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> E
     return EdgesFound(edges, access_revision(rows), read_cluster_state(rows).date_ms)
 
 
-def read_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:
+def read_cache_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:
     """Return the cache tags of the keys that have changed, and of the buckets that were purged, since the query's
     revision."""
     after, revision, changed_feeds = query.after, newest_revision(rows, space), changed_feeds_of(rows, space)
@@ -42,7 +48,7 @@ def _changed_cache_tags(rows: Reader, space: int, feed: Feed, after: int, limit:
         return [cache_tag(feed.bucket)]
     if not feed.edges:
         return []
-    changes = list(islice(changes_after(rows, space, feed.bucket_id, after), limit + 1))
+    changes = list(islice(feed_changes_after_cursor(rows, space, feed.bucket_id, after), limit + 1))
     if len(changes) > limit:
         return [cache_tag(feed.bucket)]
     return [cache_tag(feed.bucket, decode_change(value).key) for _, value in changes]

@@ -28,23 +28,23 @@ from metaraft.protocol.iam.queries import (
 )
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_prefix_after_cursor
 from metaraft.query.users import access_keys_of_user
 from metaraft.rows.access import (
     AnyEntity,
     decode_access_key,
     decode_name,
     entity_by_id,
+    entity_id_of,
+    entity_members_prefix,
     entity_names_prefix,
     find_entity,
     fits_in_row_key,
     group_by_id,
-    id_of,
-    identity_from_use_key,
+    identity_from_policy_use_key,
     inline_policies,
     inline_policies_prefix,
     instance_profiles_of,
-    members_prefix,
     policy_by_id,
     policy_uses_prefix,
     read_policy_document,
@@ -122,7 +122,7 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
     if not fits_in_row_key(query.account):
         return page.result(None)
     last = ""
-    for name, value in _names_after(rows, entity_names_prefix(query.kind, query.account), query.after):
+    for name, value in _entity_names_after_cursor(rows, entity_names_prefix(query.kind, query.account), query.after):
         if page.is_full:
             return page.result(last)
         entity = entity_by_id(rows, query.kind, decode_name(value))
@@ -132,12 +132,17 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
     return page.result(None)
 
 
-def _names_after(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
+def _entity_names_after_cursor(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
     """Return the entity names under the row prefix `start` that sort after `after`, each with the value of its row."""
     if feature_level(rows) < CASE_INSENSITIVE_LEVEL:
-        return ((key[len(start) :].decode(), value) for key, value in scan_after(rows, start, _encode_cursor(after)))
+        return (
+            (key[len(start) :].decode(), value)
+            for key, value in scan_prefix_after_cursor(rows, start, _encode_cursor(after))
+        )
     # The rows are sorted by bytes, not case-insensitively, so all names must be read. The quotas limit them to 10,000.
-    names = sorted((name_sort_key(key[len(start) :].decode()), value) for key, value in scan_after(rows, start, b""))
+    names = sorted(
+        (name_sort_key(key[len(start) :].decode()), value) for key, value in scan_prefix_after_cursor(rows, start, b"")
+    )
     return ((order[1], value) for order, value in names if order > name_sort_key(after))
 
 
@@ -149,13 +154,17 @@ def list_entity_members(rows: Reader, _space: int, query: ListEntityMembers, row
     if not isinstance(entity, Group | ManagedPolicy):
         return refused("BadQuery", f"only groups and policies have members to list, but this is a {query.entity.kind}")
     is_group = isinstance(entity, Group)
-    start = members_prefix(id_of(entity)) if is_group else policy_uses_prefix(id_of(entity), boundary=query.boundaries)
+    start = (
+        entity_members_prefix(entity_id_of(entity))
+        if is_group
+        else policy_uses_prefix(entity_id_of(entity), boundary=query.boundaries)
+    )
     page, last = _EntityPage(query.limit, rows_max), ""
-    for key, _ in scan_after(rows, start, _encode_cursor(query.after)):
+    for key, _ in scan_prefix_after_cursor(rows, start, _encode_cursor(query.after)):
         if page.is_full:
             return page.result(last)
         key_suffix = key[len(start) :]
-        page.add(identity_from_use_key(rows, b"u" + key_suffix if is_group else key_suffix))
+        page.add(identity_from_policy_use_key(rows, b"u" + key_suffix if is_group else key_suffix))
         last = key_suffix.decode()
     return page.result(None)
 

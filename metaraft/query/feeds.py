@@ -25,12 +25,12 @@ from metaraft.protocol.queries.feeds import (
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.feeds import (
     changed_feeds_of,
-    changes_after,
     decode_change,
+    feed_changes_after_cursor,
     feed_of,
     feeds_from_bucket_id,
     find_subscription,
-    first_change_after,
+    first_feed_change_after_cursor,
     subscriptions_of,
 )
 from metaraft.rows.lookups import decode_space, read_cluster_state
@@ -66,7 +66,7 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
     return FeedsFound(tuple(page), newest_revision(rows, space), None)
 
 
-def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
+def read_feed_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
     """Return one page of the changes in a feed. With a prefix, the page may be empty even though more changes
     follow."""
     if query.subscription is not None:
@@ -77,12 +77,12 @@ def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) ->
     feed, revision = feed_of(rows, space, query.bucket_id), newest_revision(rows, space)
     if feed is None or feed.state == "off":
         return refused("FeedOff", "the change feed of the bucket is off")
-    after = _start_cursor(rows, space, feed, query, revision)
+    after = _start_cursor_of_query(rows, space, feed, query, revision)
     if not feed.floor <= after <= revision:
         return refused("CursorExpired", f"the change feed of the bucket {feed.bucket!r} does not reach back that far")
     limit, cursor = min(max(query.limit, 1), LIST_LIMIT_MAX), after
     changes: list[Change] = []
-    for rows_read, (_, value) in enumerate(changes_after(rows, space, feed.bucket_id, after)):
+    for rows_read, (_, value) in enumerate(feed_changes_after_cursor(rows, space, feed.bucket_id, after)):
         if len(changes) == limit or rows_read == rows_max:
             return ChangesFound(tuple(changes), after, cursor, more=True)
         change = decode_change(value)
@@ -92,7 +92,7 @@ def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) ->
     return ChangesFound(tuple(changes), after, revision, more=False)
 
 
-def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> ChangedFeedsFound:
+def find_changed_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> ChangedFeedsFound:
     """Return the feeds that have changed after the query's revision, which may be none. This function does not wait;
     the member decides whether to delay an empty result."""
     changed_feeds = changed_feeds_of(rows, space)
@@ -104,7 +104,7 @@ def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> 
     )
 
 
-def _start_cursor(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
+def _start_cursor_of_query(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
     """Return the cursor at which a `ReadChanges` query starts. It is below the feed's `floor` if the feed does not
     reach back to the requested time."""
     since_ms = query.since_ms
@@ -116,7 +116,7 @@ def _start_cursor(rows: Reader, space: int, feed: Feed, query: ReadChanges, revi
         return feed.floor - 1
 
     def is_reached(cursor: int) -> bool:
-        change = first_change_after(rows, space, feed.bucket_id, cursor)
+        change = first_feed_change_after_cursor(rows, space, feed.bucket_id, cursor)
         return change is None or change.time_ms >= since_ms
 
     return feed.floor + bisect_left(range(feed.floor, revision), True, key=is_reached)
@@ -124,7 +124,7 @@ def _start_cursor(rows: Reader, space: int, feed: Feed, query: ReadChanges, revi
 
 def _feed_state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) -> FeedState:
     def backlog(cursor: int) -> Backlog:
-        first = first_change_after(rows, space, feed.bucket_id, cursor)
+        first = first_feed_change_after_cursor(rows, space, feed.bucket_id, cursor)
         if first is None:
             return Backlog()
         return Backlog(feed.changes - first.number, feed.bytes - first.offset, first, max(0, now_ms - first.time_ms))

@@ -27,11 +27,11 @@ from metaraft.query.list_versions import list_versions
 from metaraft.query.search import find_objects, find_objects_in_past_state
 from metaraft.query.stripes import get_stripes
 from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_revision
-from metaraft.rows.bucket_snapshots.view import BucketView, view_of_alias
+from metaraft.rows.bucket_snapshots.view import BucketView, bucket_view_of_alias
 from metaraft.rows.lookups import (
     decode_usage,
     find_bucket,
-    is_converting,
+    has_pending_conversion,
 )
 from metaraft.rows.rewrites import find_rewrite_progress
 from metaraft.rows.savings import read_compression_saving
@@ -39,7 +39,7 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    setting_key,
+    bucket_setting_key,
 )
 from metaraft.rows.thread_reader import ThreadReader
 
@@ -50,7 +50,7 @@ type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
 scan."""
 
 
-def with_bucket(
+def with_bucket_lookup(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
 ) -> QueryFunction:
     """Wrap a query function so that it receives the bucket that the query specifies. The wrapper returns NoSuchBucket
@@ -63,18 +63,18 @@ def with_bucket(
     return read_in_bucket
 
 
-def with_bucket_or_alias(
+def with_bucket_or_alias_lookup(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
     read_past: Callable[[BucketView, Any, int], QueryResult] | None = None,
 ) -> QueryFunction:
-    """Wrap a query function like `with_bucket`, but also accept a snapshot alias as the bucket name. An alias is
+    """Wrap a query function like `with_bucket_lookup`, but also accept a snapshot alias as the bucket name. An alias is
     answered by `read_past`, or by `read` on the bucket's current state if `read_past` is None."""
 
     def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         bucket = find_bucket(rows, query.bucket)
         if not isinstance(bucket, Failed):
             return read(rows, bucket, query, rows_max)
-        view = view_of_alias(rows, space, query.bucket)
+        view = bucket_view_of_alias(rows, space, query.bucket)
         if isinstance(view, Failed):
             return view
         return read(rows, view.bucket, query, rows_max) if read_past is None else read_past(view, query, rows_max)
@@ -104,13 +104,13 @@ def bucket_usage(rows: Reader, bucket: Bucket) -> Usage:
 def _get_bucket(rows: Reader, space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
     bucket = find_bucket(rows, query.name)
     if isinstance(bucket, Failed):
-        view = view_of_alias(rows, space, query.name)
+        view = bucket_view_of_alias(rows, space, query.name)
         if isinstance(view, Failed):
             return view
         snapshot = find_snapshot_by_revision(rows, view.bucket, view.revision)
         usage = bucket_usage(rows, view.bucket) if isinstance(snapshot, Failed) else snapshot.usage
         return queries.buckets.BucketFound(view.bucket, usage)
-    converting, rewriting = is_converting(rows, bucket), find_rewrite_progress(rows, bucket)
+    converting, rewriting = has_pending_conversion(rows, bucket), find_rewrite_progress(rows, bucket)
     saved_bytes = read_compression_saving(rows, bucket.space, bucket.bucket_id)
     return queries.buckets.BucketFound(bucket, bucket_usage(rows, bucket), converting, rewriting, saved_bytes)
 
@@ -120,28 +120,28 @@ def _get_bucket_setting(
 ) -> QueryResult:
     value = None
     if 0 < len(query.name) <= _SETTING_NAME_CHARACTERS_MAX:
-        value = rows.get(setting_key(bucket.space, bucket.bucket_id, query.name))
+        value = rows.get(bucket_setting_key(bucket.space, bucket.bucket_id, query.name))
     return queries.buckets.BucketSettingFound(bucket, value)
 
 
 FREQUENT_QUERY_FUNCTIONS: dict[type[Any], QueryFunction] = {
     queries.buckets.GetBucket: _get_bucket,
-    queries.buckets.GetBucketSetting: with_bucket_or_alias(_get_bucket_setting),
+    queries.buckets.GetBucketSetting: with_bucket_or_alias_lookup(_get_bucket_setting),
     queries.objects.GetObject: objects.get_object,
     queries.objects.GetParts: objects.get_parts,
-    queries.chunks.GetHolders: objects.get_holders,
+    queries.chunks.GetHolders: objects.get_chunk_holders,
     queries.stripes.GetStripes: get_stripes,
     queries.objects.ListObjects: _with_adaptive_page_size(
-        with_bucket_or_alias(list_objects, list_objects_in_past_state)
+        with_bucket_or_alias_lookup(list_objects, list_objects_in_past_state)
     ),
     queries.objects.ListVersions: _with_adaptive_page_size(
-        with_bucket_or_alias(list_versions, list_versions_in_past_state)
+        with_bucket_or_alias_lookup(list_versions, list_versions_in_past_state)
     ),
     queries.objects.FindObjects: _with_adaptive_page_size(
-        with_bucket_or_alias(find_objects, find_objects_in_past_state)
+        with_bucket_or_alias_lookup(find_objects, find_objects_in_past_state)
     ),
-    queries.uploads.GetUpload: with_bucket(list_uploads.get_upload),
-    queries.uploads.ListParts: with_bucket(list_uploads.list_parts),
-    queries.uploads.ListUploads: with_bucket_or_alias(list_uploads.list_uploads, _empty_upload_listing),
-    CheckQuota: with_bucket(quotas.check_quota),
+    queries.uploads.GetUpload: with_bucket_lookup(list_uploads.get_upload),
+    queries.uploads.ListParts: with_bucket_lookup(list_uploads.list_parts),
+    queries.uploads.ListUploads: with_bucket_or_alias_lookup(list_uploads.list_uploads, _empty_upload_listing),
+    CheckQuota: with_bucket_lookup(quotas.check_quota),
 }

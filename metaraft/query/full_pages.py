@@ -11,8 +11,8 @@ from metaraft.protocol.queries.full_pages import (
     FillPage,
     Listing,
     Page,
-    entries_field,
     next_page_query,
+    page_entries_field_name,
     page_size,
 )
 from metaraft.protocol.results import Failed
@@ -26,7 +26,7 @@ _SCANS_WITHOUT_THREAD = 16
 """The maximum number of scans per page when the rows are not read in a thread, as on a member whose drive is full."""
 
 
-def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
+def fill_listing_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
     """Call `scan` repeatedly and merge the results, until the page is full or the time is up. Raises MayBlock if called
     on a member's event loop."""
     if type(rows) is GapVerifyingReader:
@@ -41,7 +41,7 @@ def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Fa
         # Stop at half of PAGE_BYTES_MAX, so that one more scan still leaves the page below the RPC frame limit of twice
         # PAGE_BYTES_MAX.
         if page.next_after is None or left <= 0 or is_late or size > PAGE_BYTES_MAX // 2:
-            names = {entries_field(page), "prefixes"} & {*page.__struct_fields__}
+            names = {page_entries_field_name(page), "prefixes"} & {*page.__struct_fields__}
             joined = {name: tuple(entry for one in pages for entry in getattr(one, name)) for name in names}
             return msgspec.structs.replace(page, **joined)
         listing = next_page_query(listing, page, left)

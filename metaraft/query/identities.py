@@ -30,17 +30,17 @@ from metaraft.rows.access import (
     read_policy_document,
 )
 from metaraft.rows.lookups import access_revision
-from metaraft.rows.schema import Reader, setting_key
+from metaraft.rows.schema import Reader, bucket_setting_key
 
 
-def get_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) -> QueryResult:
+def get_access_key_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) -> QueryResult:
     """Return an access key with its user and all policies that apply to it."""
     found = find_access_key(rows, query.access_key)
     if isinstance(found, Failed):
         return found
     key, user = found
     identities: list[Identity] = [user, *(group_by_id(rows, group_id) for group_id in user.groups)]
-    policies = tuple(policy for identity in identities for policy in _applied_policies(rows, identity))
+    policies = tuple(policy for identity in identities for policy in _policies_of_identity(rows, identity))
     boundary = _permissions_boundary(rows, user)
     subjects = (access_key_subject(key.access_key), *_access_subjects(identities, (*policies, boundary)))
     return IdentityFound(key, user, policies, boundary, access_revision(rows), subjects)
@@ -51,14 +51,14 @@ def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_m
     role = entity_by_id(rows, "role", query.role_id)
     if not isinstance(role, Role):
         return refused("NoSuchEntity", f"there is no role with the id {query.role_id!r}")
-    policies, boundary = tuple(_applied_policies(rows, role)), _permissions_boundary(rows, role)
+    policies, boundary = tuple(_policies_of_identity(rows, role)), _permissions_boundary(rows, role)
     subjects = _access_subjects((role,), (*policies, boundary))
     return RoleIdentityFound(role, policies, boundary, access_revision(rows), subjects)
 
 
 def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _rows_max: int) -> QueryResult:
     """Return a bucket with the settings that affect authorization."""
-    stored = {name: rows.get(setting_key(bucket.space, bucket.bucket_id, name)) for name in ACCESS_SETTINGS}
+    stored = {name: rows.get(bucket_setting_key(bucket.space, bucket.bucket_id, name)) for name in ACCESS_SETTINGS}
     settings = {name: value for name, value in stored.items() if value is not None}
     return BucketAccessFound(bucket, settings, access_revision(rows))
 
@@ -68,7 +68,7 @@ def _access_subjects(identities: Iterable[Identity], policies: Iterable[AppliedP
     return tuple(map(entity_subject, dict.fromkeys((*map(entity_reference, identities), *managed))))
 
 
-def _applied_policies(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:
+def _policies_of_identity(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:
     source = entity_reference(identity)
     for name, document in inline_policies(rows, identity):
         yield AppliedPolicy(name, document, source)

@@ -14,7 +14,7 @@ from metaraft.protocol.queries.inventory import (
     ReportFilesFound,
 )
 from metaraft.protocol.results import Failed
-from metaraft.query.key_ranges import scan_after
+from metaraft.query.key_ranges import scan_prefix_after_cursor
 from metaraft.rows.inventory import decode_inventory, find_running_report, inventories_of, report_file_key
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, kind_prefix, space_key
@@ -32,7 +32,7 @@ def get_inventories(rows: Reader, bucket: Bucket, _query: GetInventories, _rows_
 def list_inventories(rows: Reader, space: int, query: ListInventories, _rows_max: int) -> InventoriesFound:
     """Return one page of the inventories of all buckets."""
     start, found = space_key(space, Kind.INVENTORY), []
-    page = [*islice(scan_after(rows, start, query.cursor[:_CURSOR_BYTES_MAX]), INVENTORIES_MAX)]
+    page = [*islice(scan_prefix_after_cursor(rows, start, query.cursor[:_CURSOR_BYTES_MAX]), INVENTORIES_MAX)]
     for key, value in page:
         row = rows.get(kind_prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
         assert row is not None, "an inventory row must belong to an existing bucket"

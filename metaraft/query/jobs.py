@@ -3,9 +3,9 @@
 from msgspec.structs import replace
 
 from cluster.limits import CHUNK_BYTES
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.commands.transactions import TRANSACTION_PIECES_MAX
-from metaraft.protocol.jobs import invalid_scope
+from metaraft.protocol.jobs import invalid_job_scope_reason
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.jobs import JobPairsFound, JobsFound, ListJobPairs, ListJobs
 from metaraft.protocol.results import Failed, refused
@@ -16,7 +16,7 @@ from metaraft.rows.job_forecast import QuotaForecast
 from metaraft.rows.jobs import find_job, jobs_of, read_job_page
 from metaraft.rows.lookups import find_bucket, read_cluster_state
 from metaraft.rows.quotas import quotas_of
-from metaraft.rows.schema import Kind, Reader, invalid_object_key
+from metaraft.rows.schema import Kind, Reader, invalid_object_key_reason
 
 _OWNER_CHARACTERS_MAX = 255  # longer than any account id, but below the size limit of a row key
 
@@ -35,10 +35,12 @@ def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> Jobs
     return JobsFound(tuple(job for job in jobs if bucket.bucket_id in job.bucket_ids))
 
 
-def list_job_pairs(rows: Reader, _space: int, query: ListJobPairs, _rows_max: int) -> JobPairsFound | Failed:
+def list_job_source_target_pairs(
+    rows: Reader, _space: int, query: ListJobPairs, _rows_max: int
+) -> JobPairsFound | Failed:
     """Return one page of the keys that a job has to change, each with its source and target version."""
     scope, after = query.scope, query.after
-    if reason := invalid_scope(scope) or (after and invalid_object_key(after, after.encode())):
+    if reason := invalid_job_scope_reason(scope) or (after and invalid_object_key_reason(after, after.encode())):
         return refused("InvalidArgument", reason)
     source = _bucket_view(rows, scope.bucket, scope.point)
     target = source if scope.kind == "clone" else _bucket_view(rows, scope.to_bucket, query.base)
@@ -48,7 +50,7 @@ def list_job_pairs(rows: Reader, _space: int, query: ListJobPairs, _rows_max: in
         return target
     name = scope.bucket
     if (point := scope.point) is not None:
-        name = alias_of(source.bucket, Point(source.revision) if point.label else point)
+        name = bucket_alias_for_past_state(source.bucket, Point(source.revision) if point.label else point)
     found = JobPairsFound(name, *read_job_page(scope, source, target, after), target.bucket, origin=source.bucket)
     if scope.kind == "rename" and scope.bucket != scope.to_bucket:
         found = _limit_page_by_chunks(found)
@@ -61,7 +63,7 @@ def _limit_page_by_chunks(found: JobPairsFound) -> JobPairsFound:
     size = 0
     for count, pair in enumerate(found.pairs[:-1], 1):
         if (size := size + pair.size) > TRANSACTION_PIECES_MAX * CHUNK_BYTES:
-            return found.truncated_to(count)
+            return found.truncated_to_count(count)
     return found
 
 
@@ -76,7 +78,7 @@ def _with_quota_forecast(rows: Reader, query: ListJobPairs, source: Bucket, foun
         return found
     forecast, pairs = QuotaForecast(rows, read_cluster_state(rows).level, scope, source, target, query.reserved), []
     for pair in found.pairs:
-        reason = forecast.reserve_step(pair.source, pair.target)
+        reason = forecast.reserve_quota_for_step(pair.source, pair.target)
         pairs.append(replace(pair, no_room=reason or "", reserved=forecast.reserved))
     return replace(found, pairs=tuple(pairs), is_limited=True)
 

@@ -33,7 +33,7 @@ class Scannable(Protocol):
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]: ...
 
 
-def common_prefix_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
+def common_prefix_of_key(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
     """Return the common prefix under which a delimited listing groups `key`, or None if the key is listed
     individually."""
     if not delimiter:
@@ -47,7 +47,7 @@ def row_key_after_object(base: bytes, key: bytes) -> bytes:
     return base + key + b"\x01"
 
 
-def span_after_marker(
+def row_range_after_marker(
     base: bytes, prefix: bytes, delimiter: bytes, marker: bytes, within_key: Callable[[], bytes] | None = None
 ) -> RowSpan | None:
     """Return the range of rows of all keys that have `prefix` and sort after `marker`, or None if the range is empty.
@@ -62,7 +62,7 @@ def span_after_marker(
     # The greatest possible key that is not above the marker: keys have no NUL, and at most KEY_BYTES_MAX bytes.
     key = marker.partition(_NUL)[0][:KEY_BYTES_MAX]
     if key:
-        group = common_prefix_of(key, prefix, delimiter) if key.startswith(prefix) else None
+        group = common_prefix_of_key(key, prefix, delimiter) if key.startswith(prefix) else None
         if group is not None:
             start = max(start, prefix_range_end(base + group))
         elif within_key is not None and key == marker:
@@ -85,14 +85,14 @@ def scan_with_common_prefixes(
         start, position = position, None
         for row_key, value in rows.scan(start, span.stop):
             key = row_key[len(base) : -tail_bytes]
-            group = common_prefix_of(key, prefix, delimiter)
+            group = common_prefix_of_key(key, prefix, delimiter)
             yield row_key, key, value, group
             if group is not None:
                 position = prefix_range_end(base + group)
                 break
 
 
-def scan_after(rows: Reader, begin: bytes, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
+def scan_prefix_after_cursor(rows: Reader, begin: bytes, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Iterate over the rows whose keys begin with `begin`. If `cursor` is not empty, start after the row
     `begin + cursor`."""
     return rows.scan(begin + cursor + _NUL if cursor else begin, prefix_range_end(begin))

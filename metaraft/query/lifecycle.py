@@ -22,7 +22,7 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     prefix_range_end,
     space_key,
 )
@@ -68,7 +68,7 @@ def list_lifecycle_scans(
     return LifecycleScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
 
 
-def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:
+def sample_evenly_spaced_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:
     """Return keys that are evenly spaced among a bucket's versions.
 
     The keys come from the branch pages of the database's B-tree. In-memory rows have no pages, so they are all read.
@@ -82,4 +82,4 @@ def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int)
     spaced = found[:: max(1, len(found) // SAMPLED_KEYS)]
     # Keys in branch pages have no checksum and may be corrupt, so decode them leniently and drop the invalid ones.
     keys = {row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode(errors="replace") for row_key in spaced}
-    return KeysSampled(tuple(sorted(key for key in keys if invalid_object_key(key, key.encode()) is None)))
+    return KeysSampled(tuple(sorted(key for key in keys if invalid_object_key_reason(key, key.encode()) is None)))

@@ -10,7 +10,7 @@ from math import inf
 
 import msgspec
 
-from metaraft.protocol.commands.lifecycle import is_colder
+from metaraft.protocol.commands.lifecycle import is_colder_storage_class
 from metaraft.protocol.queries.lifecycle_filter import FilterCondition, LifecycleFilter
 from metaraft.query.list_objects import ENCODED_DELETE_MARKER, VersionHead, decode_version_head
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Reader, versions_range_end
@@ -57,7 +57,7 @@ class LifecycleFilteredRows:
             if isinstance(rows, GapVerifyingReader)
             else rows.scan(start, stop)
         )
-        for versions, values in _group_by_key(skimmed, limit):
+        for versions, values in _group_rows_by_object_key(skimmed, limit):
             if self.skipped >= self._skipped_max:
                 self.ended_after = _object_key(last)
                 return
@@ -73,7 +73,9 @@ class LifecycleFilteredRows:
                 self.skipped += len(values)
 
 
-def _group_by_key(rows: Iterable[tuple[bytes, bytes]], rows_per_key_max: int) -> Iterator[tuple[bytes, list[bytes]]]:
+def _group_rows_by_object_key(
+    rows: Iterable[tuple[bytes, bytes]], rows_per_key_max: int
+) -> Iterator[tuple[bytes, list[bytes]]]:
     """Group version rows by object key, and yield each `versions_prefix` with its values. Stops after the first key
     that has more than `rows_per_key_max` rows, whose list is truncated."""
     versions, values = b"", list[bytes]()
@@ -123,6 +125,6 @@ def _matches_size_class_and_tag(condition: FilterCondition, head: VersionHead) -
         return not condition.storage_class
     if head.size <= condition.above or (condition.below is not None and head.size >= condition.below):
         return False
-    if condition.storage_class and not is_colder(condition.storage_class, head.storage_class_name):
+    if condition.storage_class and not is_colder_storage_class(condition.storage_class, head.storage_class_name):
         return False
     return condition.tag is None or condition.tag in _decode_tags(head.tags).items()

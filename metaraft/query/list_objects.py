@@ -24,7 +24,7 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, common_prefix_of, row_key_after_object, span_after_marker
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, common_prefix_of_key, row_key_after_object, row_range_after_marker
 from metaraft.rows.lookups import decode_version, verified_time_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, prefix_range_end
 
@@ -89,7 +89,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     prefix, delimiter, after = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
     # A NUL in the marker means that its common prefix was not listed yet, so the range of rows must not skip that
     # prefix.
-    span = span_after_marker(base, prefix, b"" if b"\x00" in after else delimiter, after)
+    span = row_range_after_marker(base, prefix, b"" if b"\x00" in after else delimiter, after)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:
         return ObjectsFound((), (), None, bucket)
@@ -106,7 +106,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
         if rows_read == rows_max or (full and not head.is_delete_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
         rows_read += 1
-        group = common_prefix_of(key, prefix, delimiter) if delimiter else None
+        group = common_prefix_of_key(key, prefix, delimiter) if delimiter else None
         position = row_key_after_object(base, key)
         if head.is_delete_marker:
             next_after = key.decode() + ("" if group is None else "\x00")
@@ -114,7 +114,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
             next_after = key.decode()
             attributes = decode_version_without_body(row[1]) if query.with_attributes else None
             objects.append(listed_object(rows, next_after, head, attributes))
-            bytes_left -= len(key) + len(head.content_type) if attributes is None else entry_bytes(objects[-1])
+            bytes_left -= len(key) + len(head.content_type) if attributes is None else listing_entry_bytes(objects[-1])
         else:
             next_after = group.decode()
             prefixes.append(next_after)
@@ -128,7 +128,7 @@ def decode_version_without_body(value: bytes) -> Version:
     return msgspec.structs.replace(version, body=_EMPTY_BODIES[type(version.body)])
 
 
-def entry_bytes(entry: ListedObject) -> int:
+def listing_entry_bytes(entry: ListedObject) -> int:
     """Return the encoded size of a listing entry."""
     return len(msgspec.msgpack.encode(entry))
 

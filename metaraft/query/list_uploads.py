@@ -14,7 +14,12 @@ from metaraft.protocol.queries.uploads import (
     UploadsFound,
 )
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after, scan_with_common_prefixes, span_after_marker
+from metaraft.query.key_ranges import (
+    PAGE_BYTES_MAX,
+    row_range_after_marker,
+    scan_prefix_after_cursor,
+    scan_with_common_prefixes,
+)
 from metaraft.rows.lookups import (
     decode_bucket,
     decode_part_chunks,
@@ -27,7 +32,7 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     part_key,
     prefix_range_end,
     space_key,
@@ -53,7 +58,7 @@ def get_upload(rows: Reader, bucket: Bucket, query: GetUpload, _rows_max: int) -
 
 def _find_upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload | None:
     encoded = key.encode()
-    if len(upload_id) != UPLOAD_ID_BYTES or invalid_object_key(key, encoded) is not None:
+    if len(upload_id) != UPLOAD_ID_BYTES or invalid_object_key_reason(key, encoded) is not None:
         return None
     row = rows.get(upload_key(bucket.space, bucket.bucket_id, encoded, upload_id))
     return None if row is None else decode_upload(row)
@@ -89,7 +94,7 @@ def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker = query.after_key.encode()
     after_upload = base + marker + b"\x00" + query.after_id[:UPLOAD_ID_BYTES] + b"\x00"
-    span = span_after_marker(base, prefix, delimiter, marker, (lambda: after_upload) if query.after_id else None)
+    span = row_range_after_marker(base, prefix, delimiter, marker, (lambda: after_upload) if query.after_id else None)
     limit = min(query.limit, LIST_LIMIT_MAX, rows_max)
     if span is None or limit < 1:
         return UploadsFound(bucket, (), (), None)
@@ -118,7 +123,9 @@ def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_m
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     found: list[tuple[str, str, bytes]] = []
     last = b""
-    for rows_read, (row_key, value) in enumerate(scan_after(rows, space_key(space, Kind.UPLOAD), query.cursor)):
+    for rows_read, (row_key, value) in enumerate(
+        scan_prefix_after_cursor(rows, space_key(space, Kind.UPLOAD), query.cursor)
+    ):
         if rows_read == rows_max or len(found) == limit:
             return StaleUploadsFound(tuple(found), last[_SPACE_BYTES:])
         last = row_key

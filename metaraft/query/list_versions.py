@@ -13,8 +13,8 @@ from metaraft.query.key_ranges import (
     PAGE_BYTES_MAX,
     RowSpan,
     row_key_after_object,
+    row_range_after_marker,
     scan_with_common_prefixes,
-    span_after_marker,
 )
 from metaraft.query.lifecycle_filter import LifecycleFilteredRows
 from metaraft.query.list_objects import decode_version_head, decode_version_without_body
@@ -40,7 +40,7 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker = query.after_key.encode()
-    span = span_after_marker(
+    span = row_range_after_marker(
         base, prefix, delimiter, marker, lambda: _row_key_after_marker(rows, bucket, marker, query)
     )
     limit = min(query.limit, LIST_LIMIT_MAX, rows_max)

@@ -22,7 +22,7 @@ from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import access_revision, decode_upload, decode_version
 from metaraft.rows.named_keys import (
     ENCRYPTABLE_KINDS,
-    describe_keyless_object,
+    describe_object_with_missing_key,
     find_named_key,
     is_encryptable_row,
     iter_named_keys_with_uses,
@@ -50,7 +50,7 @@ def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: i
     return NamedKeysFound(tuple(listed), more=False)
 
 
-def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_max: int) -> QueryResult:
+def find_uses_of_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_max: int) -> QueryResult:
     """Scan one page of all versions and uploads, including versions in snapshots, for object keys that an outdated key
     version wraps."""
     if query.cursor and not is_encryptable_row(query.cursor):
@@ -73,5 +73,5 @@ def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_m
             if encryption is not None and wrapped is not None and wrapped.version < query.newest.get(wrapped.key_id, 0):
                 found[row_key] = encryption
                 if query.named:
-                    names[row_key] = describe_keyless_object(rows, row_key, row, wrapped.name)
+                    names[row_key] = describe_object_with_missing_key(rows, row_key, row, wrapped.name)
     return OutdatedKeysFound(found, None, names)

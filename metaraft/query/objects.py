@@ -26,12 +26,11 @@ from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, 
 from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.list_objects import decode_version_head
-from metaraft.query.stripes import PartChunks, first_stripes
-from metaraft.rows.bucket_snapshots.view import view_of_alias
+from metaraft.query.stripes import PartChunks, first_stripes_of_parts
+from metaraft.rows.bucket_snapshots.view import bucket_view_of_alias
 from metaraft.rows.lookups import (
     RegisteredDisks,
     bucket_row,
-    chunk_schemes,
     collect_chunk_holders,
     decode_bucket,
     decode_chunk,
@@ -39,6 +38,7 @@ from metaraft.rows.lookups import (
     decode_part_head,
     decode_version,
     no_such_upload_error,
+    schemes_with_chunk_rows,
     verified_time_ms,
 )
 from metaraft.rows.schema import (
@@ -46,18 +46,18 @@ from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
     Reader,
-    assembly_key,
     chunk_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     null_version_key,
     part_key,
     scheme_bytes,
+    upload_assembly_key,
     version_key,
     versions_prefix,
     versions_range_end,
 )
 from metaraft.rows.verified_gaps import GapVerifyingReader
-from metaraft.rows.version_ids import candidate_revisions
+from metaraft.rows.version_ids import candidate_revisions_of_version
 
 REFERENCES_MAX = 256
 """The maximum number of chunk references in a response with more than one part. That covers 2 GiB of full chunks, and
@@ -92,7 +92,7 @@ def get_object_in_bucket(
     bucket = decode_bucket(stored_bucket)
     key = query.key.encode()
     newest = found = None
-    if invalid_object_key(query.key, key) is None:
+    if invalid_object_key_reason(query.key, key) is None:
         newest = found = newest_version_row(rows, bucket, key)
         if query.which is not None and newest is not None:
             found = selected_version_row(rows, bucket, key, query.which, newest)
@@ -103,11 +103,11 @@ def get_object_in_bucket(
 
 
 def _get_object_in_snapshot(rows: Reader, space: int, query: GetObject) -> ObjectFound | Failed:
-    view = view_of_alias(rows, space, query.bucket)
+    view = bucket_view_of_alias(rows, space, query.bucket)
     if isinstance(view, Failed):
         return view
     key = query.key.encode()
-    newest = view.current_version_row(key) if invalid_object_key(query.key, key) is None else None
+    newest = view.current_version_row(key) if invalid_object_key_reason(query.key, key) is None else None
     found = newest if query.which is None or newest is None else view.specified_version_row(key, query.which)
     if found is None:
         return _no_such_key_or_version(query)
@@ -152,7 +152,7 @@ def _build_object_result(
             chunks = _chunks_in_range(chunks, start, start + length)
         for scheme, refs in chunks:
             if isinstance(scheme, ErasureCoded):
-                stripes = stripes or first_stripes(rows, space, chunks)
+                stripes = stripes or first_stripes_of_parts(rows, space, chunks)
             else:
                 collect_chunk_holders(rows, space, scheme, refs, holders)
     return ObjectFound(bucket, version, holders, parts, current, stripes, query.key, restored_until_ms, alias)
@@ -204,7 +204,7 @@ def selected_version_row(rows: Reader, bucket: Bucket, key: bytes, which: Versio
     same object as `newest`. A null version cannot be selected by its revision."""
     if which.revision is None:
         return null_version_row(rows, bucket, key, newest)
-    for revision in candidate_revisions(rows, versions_prefix(bucket.space, bucket.bucket_id, key), which):
+    for revision in candidate_revisions_of_version(rows, versions_prefix(bucket.space, bucket.bucket_id, key), which):
         if (found := _version_row_at_revision(rows, bucket, key, revision, newest)) is not None:
             head = decode_version_head(found[1])
             if which.matches(revision, head.null, head.stored_id):
@@ -258,7 +258,7 @@ def _read_parts(
     return tuple(parts)
 
 
-def _holders_of_parts(rows: Reader, space: int, parts: Iterable[UploadedPart]) -> dict[bytes, tuple[bytes, ...]]:
+def _chunk_holders_of_parts(rows: Reader, space: int, parts: Iterable[UploadedPart]) -> dict[bytes, tuple[bytes, ...]]:
     holders: dict[bytes, tuple[bytes, ...]] = {}
     for part in parts:
         collect_chunk_holders(rows, space, part.head.scheme, part.chunks, holders)
@@ -268,16 +268,16 @@ def _holders_of_parts(rows: Reader, space: int, parts: Iterable[UploadedPart]) -
 def get_parts(rows: Reader, space: int, query: GetParts, _rows_max: int) -> QueryResult:
     """Return the requested parts of an object that was completed from a multipart upload."""
     upload_id = query.upload_id
-    if len(upload_id) != UPLOAD_ID_BYTES or rows.get(assembly_key(space, upload_id)) is None:
+    if len(upload_id) != UPLOAD_ID_BYTES or rows.get(upload_assembly_key(space, upload_id)) is None:
         return no_such_upload_error(upload_id)
     parts = _read_parts(rows, space, upload_id, query.numbers, REFERENCES_MAX)
     if query.numbers and not parts:
         message = f"the object that was completed from the upload {upload_id.hex()} has no part {query.numbers[0]}"
         return refused("NoSuchUpload", message)
-    return PartsFound(parts, _holders_of_parts(rows, space, parts) if query.with_holders else {})
+    return PartsFound(parts, _chunk_holders_of_parts(rows, space, parts) if query.with_holders else {})
 
 
-def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> QueryResult:
+def get_chunk_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> QueryResult:
     """Return the rows of the requested chunks, listing only registered disks as their holders."""
     if len(query.chunk_ids) > rows_max:
         return refused(
@@ -287,7 +287,7 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
         return refused("InvalidScheme", f"{query.scheme} is not a valid redundancy scheme")
     schemes = [scheme_bytes(query.scheme)]
     if query.converted:
-        schemes += chunk_schemes(rows, space)
+        schemes += schemes_with_chunk_rows(rows, space)
     registered = RegisteredDisks(rows)
     chunks: dict[bytes, Chunk] = {}
     for chunk_id in query.chunk_ids:

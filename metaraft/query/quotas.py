@@ -6,12 +6,12 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, VersionSelector
 from metaraft.protocol.queries.quotas import CheckQuota, GetQuotas, ListQuotas, QuotasFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.key_ranges import scan_after
+from metaraft.query.key_ranges import scan_prefix_after_cursor
 from metaraft.query.list_objects import decode_version_head
 from metaraft.query.objects import newest_version_row, selected_version_row
 from metaraft.rows.lookups import decode_part_head
 from metaraft.rows.quotas import decode_quota, quota_refusal, quotas_of, removal_frees_quota, unfinished_upload_bytes
-from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_object_key, part_key, space_key
+from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_object_key_reason, part_key, space_key
 
 
 def get_quotas(rows: Reader, bucket: Bucket, _query: GetQuotas, _rows_max: int) -> QuotasFound:
@@ -25,7 +25,7 @@ def list_quotas(rows: Reader, space: int, query: ListQuotas, rows_max: int) -> Q
     if len(query.cursor) > KEY_BYTES_MAX:
         return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
     start, limit = space_key(space, Kind.QUOTA), min(rows_max, LIST_LIMIT_MAX)
-    found = list(islice(scan_after(rows, start, query.cursor), limit))
+    found = list(islice(scan_prefix_after_cursor(rows, start, query.cursor), limit))
     cursor = found[-1][0][len(start) :] if len(found) == limit else None
     return QuotasFound(tuple(decode_quota(row) for _, row in found), cursor)
 
@@ -47,7 +47,7 @@ def check_quota(rows: Reader, bucket: Bucket, query: CheckQuota, _rows_max: int)
 def _replaced_object_size(rows: Reader, bucket: Bucket, query: CheckQuota) -> int | None:
     """Return the size of the object that the write would replace or repeat, or None if there is no such object."""
     key = query.key.encode()
-    newest = None if invalid_object_key(query.key, key) else newest_version_row(rows, bucket, key)
+    newest = None if invalid_object_key_reason(query.key, key) else newest_version_row(rows, bucket, key)
     if newest is None:
         return None
     if query.may_repeat and _object_size(newest[1]) == query.size:

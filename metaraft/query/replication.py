@@ -19,27 +19,29 @@ from metaraft.rows import replication as stored
 from metaraft.rows.lookups import feature_level
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import Reader, prefix_range_end, versions_prefix
-from metaraft.rows.slices import share_for_query
+from metaraft.rows.slices import work_share_for_query
 
 
 def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_max: int) -> LinksFound:
     """Return the replication rules and links of a bucket."""
     links, ancestors = (
-        _links_with_oldest_waiting_time(rows, bucket.space, stored.links_of(rows, bucket)),
+        _links_with_oldest_waiting_time(rows, bucket.space, stored.replication_links_of(rows, bucket)),
         stored.ancestor_clusters(rows, bucket.space),
     )
-    return LinksFound(links, bucket, stored.find_rules(rows, bucket), ancestors, feature_level(rows), is_paused(rows))
+    return LinksFound(
+        links, bucket, stored.find_replication_rules(rows, bucket), ancestors, feature_level(rows), is_paused(rows)
+    )
 
 
-def list_differences(rows: Reader, space: int, query: ListDifferences, _rows_max: int) -> DifferencesFound:
+def list_verification_differences(rows: Reader, space: int, query: ListDifferences, _rows_max: int) -> DifferencesFound:
     """Return the differences that the last verification of a replication link has stored."""
-    link = stored.find_link(rows, space, query.link)
+    link = stored.find_replication_link(rows, space, query.link)
     return DifferencesFound(() if link is None else stored.read_verification_differences(rows, space, link.link_id))
 
 
 def list_links(rows: Reader, space: int, _query: ListLinks, _rows_max: int) -> LinksFound:
     """Return all replication links."""
-    return LinksFound(_links_with_oldest_waiting_time(rows, space, stored.all_links(rows, space)))
+    return LinksFound(_links_with_oldest_waiting_time(rows, space, stored.all_replication_links(rows, space)))
 
 
 def _links_with_oldest_waiting_time(
@@ -48,10 +50,10 @@ def _links_with_oldest_waiting_time(
     return tuple((link, stored.oldest_backlog_entry_ms(rows, space, link.link_id)) for link in links)
 
 
-def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
+def list_replication_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
     """Return one page of the versions that wait to be replicated to one target. Each key costs one seek, or two if the
     query lists only high-priority keys (`express`)."""
-    link, share = stored.find_link(rows, space, query.link), share_for_query(rows, query.epoch)
+    link, share = stored.find_replication_link(rows, space, query.link), work_share_for_query(rows, query.epoch)
     if link is None or link.removed or not share.slices:
         return BacklogFound(())
     base = stored.backlog_prefix(space, link.link_id, b"e" if query.express else b"k")
@@ -66,7 +68,7 @@ def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) ->
             link, versions_prefix(space, link.bucket_id, key)
         ):
             break
-        if not share.has_key(link.bucket_id, key):
+        if not share.covers_object_key(link.bucket_id, key):
             if not (skips := skips - 1):
                 return BacklogFound(tuple(found), key.decode())
         elif query.express:

@@ -18,9 +18,9 @@ from metaraft.protocol.queries.rewrites import (
     RewritesFound,
 )
 from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.rewrites import RewriteProgress, estimated_disk_bytes, storage_goal
+from metaraft.protocol.rewrites import RewriteProgress, estimated_disk_bytes, target_storage_format
 from metaraft.protocol.slices import SKIPPED_ROWS_MAX
-from metaraft.query.key_ranges import scan_after
+from metaraft.query.key_ranges import scan_prefix_after_cursor
 from metaraft.rows.bucket_snapshots.versions import find_live_or_preserved_row
 from metaraft.rows.lookups import decode_bucket, decode_version
 from metaraft.rows.rewrites import decode_queued, find_rewrite_progress, find_version, iter_parts_metadata
@@ -35,7 +35,7 @@ from metaraft.rows.schema import (
     prefix_range_end,
     space_key,
 )
-from metaraft.rows.slices import share_for_query
+from metaraft.rows.slices import work_share_for_query
 
 QUEUED_PER_PAGE_MAX = 100
 """The maximum number of queued versions that one query reads."""
@@ -64,15 +64,17 @@ def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int
 def list_queued_rewrites(rows: Reader, bucket: Bucket, query: ListQueuedRewrites, rows_max: int) -> QueuedRewritesFound:
     """Return one page of a bucket's versions that are queued for a rewrite, sorted by key."""
     limit = min(max(query.limit, 1), QUEUED_PER_PAGE_MAX, rows_max)
-    if not (share := share_for_query(rows, query.epoch)).slices:
+    if not (share := work_share_for_query(rows, query.epoch)).slices:
         return QueuedRewritesFound((), None)
     found, skips = [], min(SKIPPED_ROWS_MAX, rows_max)
-    for key, value in scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor):
-        if share.has_key(bucket.bucket_id, key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]):
+    for key, value in scan_prefix_after_cursor(
+        rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor
+    ):
+        if share.covers_object_key(bucket.bucket_id, key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]):
             row, limit = find_live_or_preserved_row(rows, key), limit - 1
             assert row is not None, "a version in the rewrite queue must still have a row"
             version, queued = decode_version(row[1]), decode_queued(value)
-            if queued.goal == storage_goal(bucket, version):
+            if queued.goal == target_storage_format(bucket, version):
                 found.append(ListedRewrite(object_key_of(key), version.revision, queued))
         else:
             skips -= 1
@@ -81,7 +83,9 @@ def list_queued_rewrites(rows: Reader, bucket: Bucket, query: ListQueuedRewrites
     return QueuedRewritesFound(tuple(found), None)
 
 
-def get_queued_version(rows: Reader, bucket: Bucket, query: GetQueuedVersion, _rows_max: int) -> ObjectFound | Failed:
+def get_version_queued_for_rewrite(
+    rows: Reader, bucket: Bucket, query: GetQueuedVersion, _rows_max: int
+) -> ObjectFound | Failed:
     """Return a version that is queued for a rewrite, without its parts and chunk locations."""
     row = find_version(rows, bucket, query.key, query.revision)
     if row is None:
@@ -97,9 +101,12 @@ def estimate_rewrite(rows: Reader, bucket: Bucket, query: EstimateRewrite, rows_
         bucket, scheme=query.scheme, encrypts_existing=bucket.encrypts_existing or query.encrypt
     )
     survey, left = RewriteEstimate(), min(rows_max, ESTIMATE_ROWS_MAX)
-    for key, value in _versions_after(rows, bucket, query.cursor):
+    for key, value in _version_rows_after_cursor(rows, bucket, query.cursor):
         version = decode_version(value)
-        goal, parts = storage_goal(planned, version), list(iter_parts_metadata(rows, bucket.space, version.body))
+        goal, parts = (
+            target_storage_format(planned, version),
+            list(iter_parts_metadata(rows, bucket.space, version.body)),
+        )
         survey.content_bytes += version.size
         if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
             survey.rewritten += 1
@@ -122,10 +129,10 @@ def estimate_rewrite(rows: Reader, bucket: Bucket, query: EstimateRewrite, rows_
     return survey
 
 
-def _versions_after(rows: Reader, bucket: Bucket, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _version_rows_after_cursor(rows: Reader, bucket: Bucket, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of a bucket's live versions, and then of the versions that only snapshots retain. `cursor` is the
     key of the last row read, without its space and bucket id."""
     for kind in (Kind.VERSION, Kind.PAST):
         if cursor[:1] <= kind_prefix(kind):
             after = cursor[1:] if cursor[:1] == kind_prefix(kind) else b""
-            yield from scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, kind), after)
+            yield from scan_prefix_after_cursor(rows, bucket_key(bucket.space, bucket.bucket_id, kind), after)

@@ -13,8 +13,13 @@ from metaraft.protocol.queries.objects import FindObjects, ListedObject, ListObj
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.search import ANY_VALUE, Filter, FilterMatcher
 from metaraft.query.bucket_snapshots import list_objects_in_past_state
-from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, row_key_after_object, span_after_marker
-from metaraft.query.list_objects import decode_version_head, decode_version_without_body, entry_bytes, listed_object
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, RowSpan, row_key_after_object, row_range_after_marker
+from metaraft.query.list_objects import (
+    decode_version_head,
+    decode_version_without_body,
+    listed_object,
+    listing_entry_bytes,
+)
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
@@ -35,32 +40,32 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
     if (reason := query.filter.invalid()) is not None:
         return refused("InvalidArgument", reason)
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
-    span = span_after_marker(base, query.prefix.encode(), b"", query.after.encode())
+    span = row_range_after_marker(base, query.prefix.encode(), b"", query.after.encode())
     matcher, needle, keys_left = (
         FilterMatcher(query.filter),
-        _required_row_bytes(query.filter),
+        _byte_string_required_by_filter(query.filter),
         _keys_to_examine_max(query.filter, rows_max),
     )
     found: list[ListedObject] = []
     limit, bytes_left, last = _page_limit(query), PAGE_BYTES_MAX, b""
-    for key, value in _newest_rows(rows, span) if span else ():
+    for key, value in _newest_version_rows(rows, span) if span else ():
         if keys_left <= 0 or len(found) == limit or bytes_left <= 0:
             return ObjectsFound(tuple(found), (), last.decode(), bucket)
         last, keys_left = key, keys_left - 1
         if needle not in value:
             continue
         head, keys_left = decode_version_head(value), keys_left - _KEYS_PER_DECODING
-        if head.is_delete_marker or not matcher.accepts_entry(
+        if head.is_delete_marker or not matcher.accepts_key_size_time_and_type(
             key.decode(), head.size, head.created_ms, head.content_type
         ):
             continue
-        if not needle or matcher.accepts_attributes(_decode_pairs(head.tags), _decode_pairs(head.user_metadata)):
+        if not needle or matcher.accepts_tags_and_metadata(_decode_pairs(head.tags), _decode_pairs(head.user_metadata)):
             found.append(
                 listed_object(
                     rows, key.decode(), head, decode_version_without_body(value) if query.with_attributes else None
                 )
             )
-            bytes_left -= entry_bytes(found[-1])
+            bytes_left -= listing_entry_bytes(found[-1])
     return ObjectsFound(tuple(found), (), None, bucket)
 
 
@@ -79,8 +84,11 @@ def find_objects_in_past_state(view: BucketView, query: FindObjects, rows_max: i
     found = (
         one
         for one in page.objects
-        if matcher.accepts_entry(one.key, one.size, one.created_ms, one.content_type)
-        and (one.attributes is None or matcher.accepts_attributes(one.attributes.tags, one.attributes.user_metadata))
+        if matcher.accepts_key_size_time_and_type(one.key, one.size, one.created_ms, one.content_type)
+        and (
+            one.attributes is None
+            or matcher.accepts_tags_and_metadata(one.attributes.tags, one.attributes.user_metadata)
+        )
     )
     return msgspec.structs.replace(page, objects=tuple(found))
 
@@ -95,7 +103,7 @@ def _keys_to_examine_max(wanted: Filter, rows_max: int) -> int:
     return max(1, rows_max // (2 + characters // _PATTERN_CHARACTERS_PER_ROW))
 
 
-def _required_row_bytes(wanted: Filter) -> bytes:
+def _byte_string_required_by_filter(wanted: Filter) -> bytes:
     """Return a byte string that every row with the wanted tags and metadata must contain, so that other rows can be
     skipped without decoding. It is empty if the filter has no tags or metadata."""
     pairs = (*wanted.tags.items(), *wanted.metadata.items())
@@ -104,7 +112,7 @@ def _required_row_bytes(wanted: Filter) -> bytes:
     )
 
 
-def _newest_rows(rows: Reader, span: RowSpan) -> Iterator[tuple[bytes, bytes]]:
+def _newest_version_rows(rows: Reader, span: RowSpan) -> Iterator[tuple[bytes, bytes]]:
     """Yield each key with the value of its newest version. Stepping to the next row is cheaper than a seek, so this
     only seeks past keys that have older versions."""
     position: bytes | None = span.start

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from metaraft.protocol.model import ChunkRef, ErasureCoded, Scheme, invalid_coding
+from metaraft.protocol.model import ChunkRef, ErasureCoded, Scheme, invalid_erasure_scheme_reason
 from metaraft.protocol.queries.stripes import (
     ErasureSchemesFound,
     GetStripes,
@@ -13,10 +13,10 @@ from metaraft.protocol.queries.stripes import (
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import (
     RegisteredDisks,
-    chunk_schemes,
     decode_stripe,
     describe_stripe,
     erasure_schemes_in_use,
+    schemes_with_chunk_rows,
 )
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
 
@@ -37,8 +37,8 @@ def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> 
             f"the query lists {len(query.chunk_ids)} erasure-coded chunks, but at most {STRIPES_MAX} are allowed",
         )
     if query.scheme is None:
-        schemes = chunk_schemes(rows, space, Kind.STRIPE)
-    elif reason := invalid_coding(query.scheme):
+        schemes = schemes_with_chunk_rows(rows, space, Kind.STRIPE)
+    elif reason := invalid_erasure_scheme_reason(query.scheme):
         return refused("InvalidScheme", reason)
     else:
         schemes = [scheme_bytes(query.scheme)]
@@ -51,7 +51,7 @@ def list_erasure_schemes(rows: Reader, space: int, _query: ListErasureSchemes, r
     return ErasureSchemesFound(erasure_schemes_in_use(rows, space, rows_max))
 
 
-def first_stripes(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedStripe, ...]:
+def first_stripes_of_parts(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedStripe, ...]:
     """Return the first `FIRST_STRIPES_MAX` erasure-coded chunks of these parts, with their fragments."""
     row_ids: dict[bytes, None] = {}
     for scheme, refs in parts:

@@ -7,7 +7,7 @@ from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.query.key_ranges import scan_after
+from metaraft.query.key_ranges import scan_prefix_after_cursor
 from metaraft.rows.access import decode_access_key, decode_name, decode_user
 from metaraft.rows.lookups import rows_with_prefix
 from metaraft.rows.schema import (
@@ -62,7 +62,7 @@ def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> Qu
     after = query.after.partition("\x00")[0][:_NAME_CHARACTERS_MAX]
     users: list[tuple[User, tuple[str, ...]]] = []
     rows_read = 0
-    for _, value in scan_after(rows, kind_prefix(Kind.USER), after.encode()):
+    for _, value in scan_prefix_after_cursor(rows, kind_prefix(Kind.USER), after.encode()):
         if len(users) == limit or rows_read >= rows_max:
             return UsersFound(tuple(users), more=True)
         user = decode_user(value)

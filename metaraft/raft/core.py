@@ -34,8 +34,8 @@ from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.membership import (
     Change,
     Membership,
-    check_change_allowed,
-    check_transfer_allowed,
+    check_leader_transfer_allowed,
+    check_membership_change_allowed,
 )
 from metaraft.raft.messages import AppendResponse, Message, SlowSync
 from metaraft.raft.pysyncobj_adapter import clock
@@ -185,7 +185,7 @@ class RaftCore:
         """
         if self._log.dirty:
             raise BrokenInvariant("the leader tried to commit entries that it has not synced")
-        self._member.advance_commit()
+        self._member.advance_commit_index()
         return self._member.commit
 
     def can_defer_message(self, slot: int, message: Message) -> bool:
@@ -213,11 +213,11 @@ class RaftCore:
 
     def peer_connected(self, slot: int) -> None:
         """Record that there is a new connection to the member in `slot`. Call `step` soon afterwards."""
-        self._member.set_connected(slot, True)
+        self._member.set_peer_connected(slot, True)
 
     def peer_disconnected(self, slot: int) -> None:
         """Record that the connection to the member in `slot` is down. Messages sent earlier may have been lost."""
-        self._member.set_connected(slot, False)
+        self._member.set_peer_connected(slot, False)
 
     def schedule_commit_index(self, slot: int) -> bool:
         """Make the next step send this leader's commit index to a follower. Return False if it has already been
@@ -234,7 +234,7 @@ class RaftCore:
         for slot, peer in self._member.peers.items():
             peer.is_paused = slot in slots
 
-    def set_idle(self, is_idle: bool) -> None:
+    def set_leader_idle_mode(self, is_idle: bool) -> None:
         """Switch the leader's idle mode on or off.
 
         An idle leader sends fewer heartbeats, and every second heartbeat is a `SlowSync` keep-alive message, which
@@ -267,7 +267,7 @@ class RaftCore:
         """Return the error that prevents this leader from proposing the membership change now, or None if it may do
         so."""
         clock.now = now
-        return check_change_allowed(self._member.membership, change, self._member.follower_progress())
+        return check_membership_change_allowed(self._member.membership, change, self._member.follower_progress())
 
     def transfer_leadership(self, slot: int, now: float) -> TrilithError | None:
         """Start transferring leadership to the member in `slot`. Return an error if that is not possible now, otherwise
@@ -277,7 +277,7 @@ class RaftCore:
         longest election timeout. Call `step` soon afterwards.
         """
         clock.now = now
-        error = check_transfer_allowed(self._member.membership, slot, self._member.follower_progress())
+        error = check_leader_transfer_allowed(self._member.membership, slot, self._member.follower_progress())
         if error is None:
             self._member.transfer_leadership(slot)
         return error
@@ -336,7 +336,7 @@ class RaftCore:
         )
         keeps_term = member.term == term
         if led and not (leads and keeps_term):
-            self._reads.abort()
+            self._reads.drop_unconfirmed_rounds()
         read_round = self._reads.join_next_round() if leads and reads else None
         confirmed: list[ReadRound] = []
         messages, member.outbox.messages = member.outbox.messages, []

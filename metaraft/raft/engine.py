@@ -19,7 +19,7 @@ from operator import attrgetter
 
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
 from metaraft.raft.log import AppendAccepted, BrokenInvariant, LostEntries, append_from_leader
-from metaraft.raft.membership import Change, LeaderProgress, encode_change
+from metaraft.raft.membership import Change, LeaderProgress, encode_membership_change
 from metaraft.raft.messages import (
     AppendEntries,
     AppendResponse,
@@ -31,7 +31,7 @@ from metaraft.raft.messages import (
     SlowSync,
     TimeoutNow,
     VoteResponse,
-    get_requester,
+    get_requester_incarnation,
 )
 from metaraft.raft.progress import FollowerProgress
 from metaraft.raft.pysyncobj_adapter import Node, clock
@@ -93,7 +93,7 @@ class RaftEngine(Elector):
             return min(self._request_votes_at, self._SyncObj__raftElectionDeadline)
         return self._SyncObj__raftElectionDeadline
 
-    def set_connected(self, slot: int, connected: bool) -> None:
+    def set_peer_connected(self, slot: int, connected: bool) -> None:
         self._connected = self._connected | {slot} if connected else self._connected - {slot}
         peer = self.peers.get(slot)
         if peer is None:
@@ -124,8 +124,8 @@ class RaftEngine(Elector):
         membership nor connected. A response is also ignored if it is addressed to another incarnation, or does not come
         from the incarnation assigned to the slot.
         """
-        requester, is_known = get_requester(message), slot in self.peers or slot in self._connected
-        if not is_known or self.history.committed_membership(self.commit).is_retired(slot, incarnation):
+        requester, is_known = get_requester_incarnation(message), slot in self.peers or slot in self._connected
+        if not is_known or self.history.committed_membership(self.commit).is_replaced_or_removed(slot, incarnation):
             return
         if requester is None or (requester == self._incarnation and self.membership.is_assigned(slot, incarnation)):
             self.outbox.requester = incarnation
@@ -134,7 +134,7 @@ class RaftEngine(Elector):
     def tick(self) -> None:
         """Run the timers: campaign if an election is due, advance the commit index, and step down without a quorum."""
         if self.state == LEADER:
-            self.advance_commit()
+            self.advance_commit_index()
             if clock.now >= self._transfer_until:
                 self.transfer = None
             if clock.now < self._SyncObj__newAppendEntriesTime:
@@ -170,9 +170,9 @@ class RaftEngine(Elector):
     def propose_membership_change(self, change: Change) -> tuple[int, int]:
         """Append a membership change to the leader's log, and return its index and term. It takes effect
         immediately."""
-        data = encode_change(change)
+        data = encode_membership_change(change)
         position = self.propose(data)
-        self.history.record_entry(*position, data)
+        self.history.record_appended_entry(*position, data)
         self._apply_membership()
         return position
 
@@ -344,7 +344,7 @@ class RaftEngine(Elector):
 
     # ---- leading
 
-    def advance_commit(self) -> None:
+    def advance_commit_index(self) -> None:
         """Advance the commit index to the last entry that a majority has stored, if that entry is of the current term.
 
         Entries before the leader's no-op are never committed by counting replicas (Raft paper, figure 8). The leader
@@ -390,7 +390,7 @@ class RaftEngine(Elector):
         self.sequence += 1
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, prev
-        peer.record_sent(self.sequence, prev, prev + len(entries), size, clock.now)
+        peer.record_sent_append(self.sequence, prev, prev + len(entries), size, clock.now)
         peer.sent_commit = self.commit
         self.outbox.queue_message(
             peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries)

@@ -157,7 +157,7 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
         """Return whether the slot is assigned to this incarnation as a voter."""
         return self.is_assigned(slot, incarnation) and self.assignments[slot].voter
 
-    def is_retired(self, slot: int, incarnation: str) -> bool:
+    def is_replaced_or_removed(self, slot: int, incarnation: str) -> bool:
         """Return whether the member with this incarnation (the id of its data) was replaced, or its slot was
         removed."""
         if slot in self.assignments:
@@ -195,7 +195,7 @@ NO_MEMBERS = Membership({})
 _decode: msgspec.msgpack.Decoder[Change] = msgspec.msgpack.Decoder(Change)
 
 
-def encode_change(change: Change) -> bytes:
+def encode_membership_change(change: Change) -> bytes:
     """Encode a membership change as the data of a log entry."""
     return MEMBERSHIP_CHANGE_PREFIX + msgspec.msgpack.encode(change)
 
@@ -206,7 +206,7 @@ def is_command_batch(data: bytes) -> bool:
     return data[:1] not in (b"", MEMBERSHIP_CHANGE_PREFIX)
 
 
-def decode_change(data: bytes) -> Change:
+def decode_membership_change(data: bytes) -> Change:
     """Decode the membership change in a log entry whose data starts with `MEMBERSHIP_CHANGE_PREFIX`.
 
     Raises BrokenInvariant if this version of Trilith cannot decode the change.
@@ -223,7 +223,7 @@ class MembershipHistory:
     def __init__(self, membership: Membership, log: Log, applied: int) -> None:
         self._history: list[tuple[int, Membership]] = [(0, membership)]  # (term of the entry, membership)
         for entry in log.membership_changes(applied + 1):
-            self.record_entry(entry.index, entry.term, entry.data)
+            self.record_appended_entry(entry.index, entry.term, entry.data)
 
     @property
     def current(self) -> Membership:
@@ -235,10 +235,10 @@ class MembershipHistory:
             return newest
         return next(assignments for _, assignments in reversed(self._history) if assignments.index <= commit)
 
-    def record_entry(self, index: int, term: int, data: bytes) -> None:
+    def record_appended_entry(self, index: int, term: int, data: bytes) -> None:
         """Update the history for an entry that was appended to the log, if the entry is a membership change."""
         if data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-            self._history.append((term, self.current.with_change(decode_change(data), index)))
+            self._history.append((term, self.current.with_change(decode_membership_change(data), index)))
 
     def record_leader_append(self, log: Log, append: AppendEntries, commit: int) -> None:
         """Update the history after a leader's append, which may have truncated some membership changes and added
@@ -250,7 +250,7 @@ class MembershipHistory:
             history.pop()
         for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
             if data[:1] == MEMBERSHIP_CHANGE_PREFIX and index > self.current.index:
-                self.record_entry(index, term, data)
+                self.record_appended_entry(index, term, data)
 
 
 class LeaderProgress(msgspec.Struct, frozen=True):
@@ -281,7 +281,9 @@ def next_learner_promotion(membership: Membership, lag_by_slot: dict[int, int]) 
     return ready[0] if len(ready) > len(membership.quorum_slots) % 2 else None
 
 
-def check_change_allowed(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
+def check_membership_change_allowed(
+    membership: Membership, change: Change, progress: LeaderProgress
+) -> TrilithError | None:
     """Return the error that prevents the leader from appending this membership change now, or None if it may do so."""
     slot = change.slot
     if slot not in membership.assignments and not isinstance(change, AddLearner):
@@ -297,7 +299,7 @@ def check_change_allowed(membership: Membership, change: Change, progress: Leade
         case PromoteLearner() if progress.matches.get(slot, 0) < membership.index:
             return Unavailable("NotCaughtUp", f"slot {slot} does not respond, or lacks the entry that assigned it")
         case PromoteLearner():
-            return _check_caught_up(slot, progress)
+            return _check_member_caught_up(slot, progress)
         case ChangeAddress():
             return None
         case ReplaceVoter() | RemoveSlot():
@@ -335,7 +337,7 @@ def _check_member_removal_allowed(
     )
 
 
-def check_transfer_allowed(membership: Membership, slot: int, progress: LeaderProgress) -> TrilithError | None:
+def check_leader_transfer_allowed(membership: Membership, slot: int, progress: LeaderProgress) -> TrilithError | None:
     """Return the error that prevents the leader from transferring leadership to `slot` now, or None if it may do so."""
     if slot not in membership.assignments:
         return Refused("NoSuchSlot", f"there is no slot {slot}; the slots are {sorted(membership.assignments)}")
@@ -343,10 +345,10 @@ def check_transfer_allowed(membership: Membership, slot: int, progress: LeaderPr
         return Refused("LeadsAlready", f"slot {slot} leads already")
     if slot not in membership.voters:
         return Refused("NoVoter", f"slot {slot} is a learner without a vote; it must be promoted first")
-    return _check_caught_up(slot, progress)
+    return _check_member_caught_up(slot, progress)
 
 
-def _check_caught_up(slot: int, progress: LeaderProgress) -> TrilithError | None:
+def _check_member_caught_up(slot: int, progress: LeaderProgress) -> TrilithError | None:
     match = progress.matches.get(slot)
     if match is None or progress.last_index - match > LAG_ENTRIES_MAX:
         lag = "does not respond" if match is None else f"lags by {progress.last_index - match} entries"

@@ -135,7 +135,7 @@ _decoder: msgspec.msgpack.Decoder[tuple[str, Message]] = msgspec.msgpack.Decoder
 _NUMBERS_MAX = 1 << 63
 
 
-def get_requester(message: Message) -> str | None:
+def get_requester_incarnation(message: Message) -> str | None:
     """Return the incarnation of the member that a response is addressed to, or None if the message is a request."""
     requester: str | None = getattr(message, "requester", None)
     return requester

@@ -95,7 +95,7 @@ class FollowerProgress:
         """Return whether the next entries that the follower needs have been compacted out of the log."""
         return self.next - 1 < log.first_index
 
-    def record_sent(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
+    def record_sent_append(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
         self.send_now = False
         self._inflight.append(InflightAppend(sequence, prev, last, size, now))
         if last > prev:
@@ -104,7 +104,7 @@ class FollowerProgress:
             if not self.probing:
                 self.next = last + 1
         if len(self._inflight) > OPEN_APPENDS_MAX:
-            self._drop_oldest_inflight()
+            self._drop_oldest_inflight_append()
 
     def handle_response(self, answer: AppendResponse, log: Log, now: float) -> bool:
         """Update the follower's progress from its response in this term. Return False, changing nothing, if the
@@ -117,7 +117,7 @@ class FollowerProgress:
         if answer.accepted and answer.index != sent.last:
             return False
         while self._inflight and self._inflight[0].sequence <= answer.sequence:
-            self._drop_oldest_inflight()
+            self._drop_oldest_inflight_append()
         self.responded_at, self.round_trip_s = now, max(0.0, now - sent.at)
         self.confirmed = max(self.confirmed, answer.sequence)
         self.lost_entries = not answer.accepted and (sent.prev <= self.match or answer.index < self.match)
@@ -148,7 +148,7 @@ class FollowerProgress:
         self._inflight_with_entries = 0
         self._inflight_bytes = 0
 
-    def _drop_oldest_inflight(self) -> None:
+    def _drop_oldest_inflight_append(self) -> None:
         sent = self._inflight.popleft()
         if sent.last > sent.prev:
             self._inflight_with_entries -= 1

@@ -54,6 +54,6 @@ class ReadRounds:
         confirmed, self.open = self.open, None
         return confirmed
 
-    def abort(self) -> None:
+    def drop_unconfirmed_rounds(self) -> None:
         """Drop all unconfirmed rounds, because this member has stopped being the leader."""
         self.open = self.waiting = None

@@ -232,7 +232,7 @@ def join_spans_into_continuous_log(
         if (span := min(having, key=lambda one: (one.first, one.previous is None), default=None)) is None:
             return None
         first = max(span.first, start.entry + 1)
-        term = span.term if first > span.first else _term_before(span, spans, start)
+        term = span.term if first > span.first else _term_before_span(span, spans, start)
         if term is None:
             return None
         pieces.append(EntrySpanPart(span, first, at.entry))
@@ -241,7 +241,7 @@ def join_spans_into_continuous_log(
     return pieces[::-1] if start in (at, (0, at.entry)) else None
 
 
-def _term_before(span: EntrySpan, spans: Sequence[EntrySpan], start: LogPosition) -> int | None:
+def _term_before_span(span: EntrySpan, spans: Sequence[EntrySpan], start: LogPosition) -> int | None:
     if span.previous is not None:
         return span.previous
     if (index := span.first - 1) == start.entry:

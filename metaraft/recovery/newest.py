@@ -33,7 +33,7 @@ from metaraft.storage.database import Store
 from trilith import __version__
 
 
-def rebuild_from_sources(sources: Sequence[MetadataSource], setup: bytes, file: Path) -> Manifest:
+def rebuild_metadata_from_sources(sources: Sequence[MetadataSource], setup: bytes, file: Path) -> Manifest:
     """Write and verify a backup file with the newest state that the sources can reach, and return its manifest.
 
     If the database of a source proves unusable, the reason is stored in its `damage`. Raises Corrupt (NoMetadata) if no
@@ -51,7 +51,7 @@ def rebuild_from_sources(sources: Sequence[MetadataSource], setup: bytes, file: 
             found := run_catching_damage(partial(_replay_into_backup, source, route, setup, work), Manifest), str
         ):
             if _drop_unreadable_entries(sources):  # a log may have caused the failure, not the database
-                return rebuild_from_sources(sources, setup, file)
+                return rebuild_metadata_from_sources(sources, setup, file)
             source.start, source.damage = None, found.replace(str(work), "of this source")
             continue
         (work / DATA_FILE).replace(file)

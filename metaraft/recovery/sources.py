@@ -18,9 +18,9 @@ import msgspec
 
 from cluster.disk import DISK_FULL_ERRNOS, ReadOnlyDisk
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
-from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_setup
+from metaraft.backup.backup_file import FOOTER_BYTES, read_manifest, read_packed_host_settings
 from metaraft.journal.records import HEADER_BYTES, SegmentHeader, decode_header
-from metaraft.journal.segments import JournalOwner, read_owner, replay_segments
+from metaraft.journal.segments import JournalOwner, read_journal_owner, replay_segments
 from metaraft.mirror.reader import Mirror, find_mirrors
 from metaraft.protocol.commands import chunks, disks, edges, node_keys, steward
 from metaraft.protocol.envelope import Batch, Envelope
@@ -28,7 +28,13 @@ from metaraft.protocol.iam.commands import ReportKeyUse
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.raft.history import Landmark
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, NO_MEMBERS, Membership, decode_change, is_command_batch
+from metaraft.raft.membership import (
+    MEMBERSHIP_CHANGE_PREFIX,
+    NO_MEMBERS,
+    Membership,
+    decode_membership_change,
+    is_command_batch,
+)
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import (
     LogPosition,
@@ -114,13 +120,13 @@ class MetadataSource:
     def read_packed_setup(self) -> bytes:
         """Return the packed setup (configuration) of the source's host, or empty bytes if it is not available."""
         with suppress(TrilithError, OSError):
-            return self.mirror.read_host_settings() if self.mirror else read_setup(self.path)
+            return self.mirror.read_host_settings() if self.mirror else read_packed_host_settings(self.path)
         return b""
 
     def entries(self, since: LogPosition) -> Iterator[Entry]:
         """Yield the valid log entries after `since`. If a file has become unreadable since `examine_source`, the error
         is recorded in `damage`."""
-        return self._stop_at_damage(self.log.entries(since))
+        return self._yield_entries_until_damage(self.log.entries(since))
 
     def entries_after_database(self) -> Iterator[Entry]:
         """Yield the log entries that follow the source's own database. In an undamaged source, entries after a hole
@@ -129,7 +135,7 @@ class MetadataSource:
         return (
             self.entries(start)
             if self.damage
-            else self._stop_at_damage(find_longest_replayable_range(self.log.spans, start).entries())
+            else self._yield_entries_until_damage(find_longest_replayable_range(self.log.spans, start).entries())
         )
 
     def has_forked_from(self, other: "MetadataSource") -> bool:
@@ -151,17 +157,17 @@ class MetadataSource:
         self.log.spans = [
             one
             for one in before
-            if sum(1 for _ in self._stop_at_damage(one.entries(one.first, one.last))) > one.last - one.first
+            if sum(1 for _ in self._yield_entries_until_damage(one.entries(one.first, one.last))) > one.last - one.first
         ]
         return len(self.log.spans) < len(before)
 
-    def _stop_at_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
+    def _yield_entries_until_damage(self, entries: Iterator[Entry]) -> Iterator[Entry]:
         try:
             yield from entries
         except (Corrupt, OSError) as error:
             self.damage = self.damage or str(error)
 
-    def changes_after(self, position: LogPosition) -> ChangeSummary:
+    def summarize_changes_after_position(self, position: LogPosition) -> ChangeSummary:
         """Summarize the commands of clients and operators in the log after `position`."""
         number, names = 0, list[str]()
         for entry in self.entries(position):
@@ -207,13 +213,13 @@ def examine_source(source: MetadataSource) -> MetadataSource:
         source.end = max(source.end, LogPosition(entry.term, entry.index))
         batch = entry.data if is_command_batch(entry.data) else batch
         if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX and source.members != NO_MEMBERS:
-            source.members = source.members.with_change(decode_change(entry.data), entry.index)
+            source.members = source.members.with_change(decode_membership_change(entry.data), entry.index)
     if batch:
         source.time_ms = _decode_batch(batch).state_time_ms
     return source
 
 
-def find_sources(folder: Path) -> list[MetadataSource]:
+def find_metadata_sources(folder: Path) -> list[MetadataSource]:
     """Find and examine the members and mirrors in one folder of a server. Directories that cannot be listed are
     skipped."""
     found = [MetadataSource("member", one) for one in folder.glob("meta-*") if not one.suffix]
@@ -239,7 +245,7 @@ def verify_member(source: MetadataSource) -> None:
             )
 
 
-def copy_compact(database: Path, file: Path) -> None:
+def write_compacted_database_copy(database: Path, file: Path) -> None:
     """Write a compacted copy of a database to `file`. The copy has no list of free pages, in which damage could go
     undetected by checksums.
 
@@ -252,7 +258,7 @@ def copy_compact(database: Path, file: Path) -> None:
 def _verify_database(database: Path) -> str:
     with open_snapshot(database) as txn:
         verify_all_rows(txn)
-    copy_compact(database, Path(os.devnull))
+    write_compacted_database_copy(database, Path(os.devnull))
     return ""
 
 
@@ -261,7 +267,7 @@ def _read_journal(source: MetadataSource) -> None:
     that affects entries after its database."""
     disk, folder = ReadOnlyDisk(), source.path / "journal"
     source.log.scan_journal(folder)
-    source.owner = read_owner(disk, folder)
+    source.owner = read_journal_owner(disk, folder)
     if source.owner is None:
         raise Corrupt("JournalRot", f"{folder} has no valid journal")
     last = replay_segments(disk, folder, source.owner, skim=True).index.next_index - 1

@@ -27,11 +27,11 @@ from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata, write_m
 from metaraft.raft.history import Landmark
 from metaraft.rebuild.isolation import run_in_child_process
 from metaraft.rebuild.logs import LogPosition
-from metaraft.rows.lmdb import LmdbReader, tree_bytes
+from metaraft.rows.lmdb import LmdbReader, used_tree_page_bytes
 from metaraft.snapshot.snapshot_file import open_snapshot
 from metaraft.storage.inspect import (
     FORMAT_KEY,
-    check_cluster,
+    check_database_cluster_id,
     read_fingerprints_including_last_applied,
     verify_all_rows,
 )
@@ -104,14 +104,14 @@ def _read_fingerprints_in_process(file: Path, cluster_id: str) -> tuple[Landmark
     with open_snapshot(file) as txn:
         if (rows := LmdbReader(txn)).get(FORMAT_KEY) is None:
             raise Corrupt("StoreRot", f"the database {file} is missing the row that records its format")
-        return read_fingerprints_including_last_applied(rows, check_cluster(rows, file.parent, cluster_id))
+        return read_fingerprints_including_last_applied(rows, check_database_cluster_id(rows, file.parent, cluster_id))
 
 
 def _verify_database(found: DatabaseDiagnosis, folder: Path, stamp: Stamp, bytes_max: float) -> DatabaseDiagnosis:
     file, stop = database_file_path(folder), stamp.stop
     with open_snapshot(file) as txn:
         # Also considers the file size, because the stored page counts may be damaged.
-        if min(tree_bytes(txn), file.stat().st_size // 2) <= bytes_max:
+        if min(used_tree_page_bytes(txn), file.stat().st_size // 2) <= bytes_max:
             verify_all_rows(txn)
     if stop is None or found.applied is None:
         return found
@@ -177,7 +177,7 @@ def _is_history_abandoned(config: Config, disk: ChunkdConfig, mirror: Mirror) ->
     entries."""
     folders = [config.unresolved_path(node.directory) for node in config.member if node.slot == mirror.slot]
     is_known = (
-        NewerMirrorTracker(one, sys.maxsize).is_mirror_ahead(
+        NewerMirrorTracker(one, sys.maxsize).is_mirror_newer_than_member(
             disk.name, mirror.folder, _read_mirror_end(mirror)[1].entry
         )
         for one in folders

@@ -67,7 +67,9 @@ def repair_members(
         found = [
             one
             for one in found
-            if join_spans_into_continuous_log(surviving.spans, first.journal.end or one.route.end, one.route.end)
+            if join_spans_into_continuous_log(
+                surviving.log_entry_spans, first.journal.end or one.route.end, one.route.end
+            )
         ]
         if not found:
             return
@@ -103,7 +105,7 @@ def repair_members(
                     surviving.highest_term + 1,
                 )
         for member in current:
-            _install_repair(member, repaired)
+            _install_repaired_files(member, repaired)
 
 
 def rewrite_database(config: Config, member: ExaminedMember, cause: str) -> None:
@@ -116,7 +118,7 @@ def rewrite_database(config: Config, member: ExaminedMember, cause: str) -> None
     )
     with _create_rebuild_work_folders([member], cause):
         _build_first_usable_candidate(SurvivingFiles(config), [own], member.folder, cause)
-        _install_repair(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
+        _install_repaired_files(member, Mended(_now_ms(), cause, own.sources, is_copy=member.database.is_copy))
 
 
 def _collect_surviving_files(
@@ -161,7 +163,7 @@ def _collect_history_evidence(
 
 def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> int:
     """Return how many entries after `end` are known to have existed."""
-    known = [one.entry for one in (*surviving.committed, *(one.end for one in surviving.spans)) if one > end]
+    known = [one.entry for one in (*surviving.committed, *(one.end for one in surviving.log_entry_spans)) if one > end]
     if len(members) == 1:
         stop = read_stamp(members[0].folder).stop
         known += (surviving.journals[members[0].node.slot].last_index, stop.last_index if stop else 0)
@@ -241,7 +243,7 @@ def _copy_database_file(source: Path, target: Path) -> None:
     shutil.copyfile(source, target)
 
 
-def _install_repair(member: ExaminedMember, repaired: Mended) -> None:
+def _install_repaired_files(member: ExaminedMember, repaired: Mended) -> None:
     draft, restarts_s = member.folder / DRAFT_FOLDER, read_stamp(member.folder).restarts_s
     write_stamp(draft, Stamp(read_inode_id(database_file_path(draft)), restarts_s=restarts_s, mended=repaired))
     install_rebuilt_files(member.folder)

@@ -83,7 +83,7 @@ class SurvivingFiles:
     faults: list[str] = field(default_factory=list)
 
     @property
-    def spans(self) -> list[EntrySpan]:
+    def log_entry_spans(self) -> list[EntrySpan]:
         return [one for log in (*self.journals.values(), *self.mirrors) for one in log.spans]
 
     @property
@@ -145,7 +145,10 @@ class SurvivingFiles:
 
     def list_rebuild_candidates(self) -> list[RebuildCandidate]:
         """Return a way to rebuild the metadata for each surviving database, best first."""
-        found = (RebuildCandidate(one, find_longest_replayable_range(self.spans, one.start)) for one in self.databases)
+        found = (
+            RebuildCandidate(one, find_longest_replayable_range(self.log_entry_spans, one.start))
+            for one in self.databases
+        )
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
     def build_database(self, candidate: RebuildCandidate, store: Path) -> RebuiltDatabase | None:

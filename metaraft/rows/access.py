@@ -77,7 +77,7 @@ def account_key(account: str) -> bytes:
     return bytes([Kind.ACCOUNT]) + account.encode()
 
 
-def members_prefix(entity_id: str) -> bytes:
+def entity_members_prefix(entity_id: str) -> bytes:
     """Return the key prefix of the rows that list a group's users, or a role's instance profiles."""
     return bytes([Kind.MEMBER]) + entity_id.encode() + b"\x00"
 
@@ -91,13 +91,20 @@ def policy_uses_prefix(policy_id: str, *, boundary: bool) -> bytes:
 def policy_use_key(policy_id: str, identity: Identity, *, boundary: bool) -> bytes:
     """Return the key of the row that records that an identity uses a policy."""
     return (
-        policy_uses_prefix(policy_id, boundary=boundary) + _LETTER_BY_KIND[kind_of(identity)] + id_of(identity).encode()
+        policy_uses_prefix(policy_id, boundary=boundary)
+        + _LETTER_BY_KIND[entity_kind_of(identity)]
+        + entity_id_of(identity).encode()
     )
 
 
 def inline_policies_prefix(identity: Identity) -> bytes:
     """Return the key prefix of an identity's inline policies. The policy's name follows the prefix."""
-    return bytes([Kind.INLINE_POLICY]) + _LETTER_BY_KIND[kind_of(identity)] + id_of(identity).encode() + b"\x00"
+    return (
+        bytes([Kind.INLINE_POLICY])
+        + _LETTER_BY_KIND[entity_kind_of(identity)]
+        + entity_id_of(identity).encode()
+        + b"\x00"
+    )
 
 
 def policy_document_key(policy_id: str, number: int) -> bytes:
@@ -108,7 +115,7 @@ def policy_document_key(policy_id: str, number: int) -> bytes:
 # ---- lookups
 
 
-def kind_of(entity: AnyEntity) -> EntityKind:
+def entity_kind_of(entity: AnyEntity) -> EntityKind:
     match entity:
         case User():
             return "user"
@@ -122,7 +129,7 @@ def kind_of(entity: AnyEntity) -> EntityKind:
             return "profile"
 
 
-def id_of(entity: AnyEntity) -> str:
+def entity_id_of(entity: AnyEntity) -> str:
     """Return the unique id of an IAM entity."""
     match entity:
         case User():
@@ -144,7 +151,7 @@ def account_of(entity: AnyEntity) -> str:
 
 def entity_reference(entity: AnyEntity) -> Entity:
     """Return the `Entity` (kind, account and name) that refers to a user, group, role, policy or instance profile."""
-    return Entity(kind_of(entity), account_of(entity), entity.name)
+    return Entity(entity_kind_of(entity), account_of(entity), entity.name)
 
 
 def fits_in_row_key(*names: str) -> bool:
@@ -196,7 +203,7 @@ def group_by_id(rows: Reader, group_id: str) -> Group:
     return group
 
 
-def identity_from_use_key(rows: Reader, key_suffix: bytes) -> Identity:
+def identity_from_policy_use_key(rows: Reader, key_suffix: bytes) -> Identity:
     """Return the user, group or role that uses a policy, given the suffix of the key of its POLICY_USE row."""
     found = entity_by_id(rows, _KIND_BY_LETTER[key_suffix[:1]], key_suffix[1:].decode())
     assert found is not None, "what uses a policy exists"
@@ -219,14 +226,14 @@ def inline_policies(rows: Reader, identity: Identity) -> Iterator[tuple[str, str
 
 def instance_profiles_of(rows: Reader, role: Role) -> Iterator[InstanceProfile]:
     """Yield the instance profiles that contain a role."""
-    start = members_prefix(role.role_id)
+    start = entity_members_prefix(role.role_id)
     for key, _ in rows.scan(start, prefix_range_end(start)):
         profile = entity_by_id(rows, "profile", key[len(start) :].decode())
         assert isinstance(profile, InstanceProfile), "an instance profile with a role exists"
         yield profile
 
 
-def account_counts(rows: Reader, account: str) -> AccountCounts:
+def account_entity_counts(rows: Reader, account: str) -> AccountCounts:
     """Return how many IAM entities of each kind an account has."""
     row = rows.get(account_key(account))
     return AccountCounts() if row is None else _decode_counts(row)

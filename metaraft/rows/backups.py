@@ -12,18 +12,18 @@ from metaraft.rows.schema import Kind, Reader, Rows, State, space_key
 _decode = msgspec.msgpack.Decoder(BackupRecord).decode
 
 
-def backup_key(space: int, destination: str) -> bytes:
+def backup_record_key(space: int, destination: str) -> bytes:
     return space_key(space, Kind.BACKUP) + destination.encode()
 
 
-def all_backups(rows: Reader, space: int) -> list[BackupRecord]:
+def all_backup_records(rows: Reader, space: int) -> list[BackupRecord]:
     """Return all backup records, sorted by destination."""
     return [_decode(value) for _, value in rows_with_prefix(rows, space_key(space, Kind.BACKUP))]
 
 
-def put_backup(rows: Rows, space: int, record: BackupRecord) -> None:
+def put_backup_record(rows: Rows, space: int, record: BackupRecord) -> None:
     """Store a backup record, or delete its row if the record is empty."""
-    key = backup_key(space, record.destination)
+    key = backup_record_key(space, record.destination)
     if record != BackupRecord(record.destination):
         rows.put(key, encode_row(record))
     elif rows.get(key) is not None:

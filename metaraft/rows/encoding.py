@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from metaraft.protocol.levels import added_fields, fields_containing
+from metaraft.protocol.levels import fields_added_in_later_levels, fields_containing_type
 from metaraft.protocol.struct_functions import compile_struct_function, differs_from_default_source, tuple_fields
 
 type _FieldTrimmer = Callable[[Any], object]
@@ -53,8 +53,8 @@ def _make_field_trimmer(kind: type) -> _FieldTrimmer | None:
 
 
 def _compile_struct_trimmer(kind: type[msgspec.Struct]) -> _FieldTrimmer | None:
-    config, added, names = kind.__struct_config__, added_fields(kind), kind.__struct_fields__
-    nested, tuples = fields_containing(kind, lambda one: hasattr(one, "added")), tuple_fields(kind)
+    config, added, names = kind.__struct_config__, fields_added_in_later_levels(kind), kind.__struct_fields__
+    nested, tuples = fields_containing_type(kind, lambda one: hasattr(one, "added")), tuple_fields(kind)
     if not (added or nested):
         return None
 

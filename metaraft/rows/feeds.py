@@ -35,18 +35,18 @@ def subscription_key(space: int, name: SubscriptionId) -> bytes:
     return bucket_key(space, name.bucket_id, Kind.SUBSCRIPTION) + name.name.encode()
 
 
-def changes_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
+def feed_changes_after_cursor(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
     """Return an iterator over the rows of a feed's changes after a cursor."""
-    return rows.scan(*_change_key_range_after(space, bucket_id, cursor))
+    return rows.scan(*_change_key_range_after_cursor(space, bucket_id, cursor))
 
 
-def first_change_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
+def first_feed_change_after_cursor(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
     """Return the first change of a feed after a cursor, or None. Costs one seek."""
-    row = rows.first(*_change_key_range_after(space, bucket_id, cursor))
+    row = rows.first(*_change_key_range_after_cursor(space, bucket_id, cursor))
     return None if row is None else decode_change(row[1])
 
 
-def _change_key_range_after(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]:
+def _change_key_range_after_cursor(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]:
     return change_key(space, bucket_id, cursor) + b"\x00", prefix_range_end(bucket_key(space, bucket_id, Kind.CHANGE))
 
 
@@ -129,7 +129,7 @@ class FeedCache:
             changed_feeds = self._used[key] = changed_feeds_of(self._rows, space)
         return changed_feeds
 
-    def mark_changed(self, space: int, bucket_id: int, revision: int) -> None:
+    def mark_feed_changed(self, space: int, bucket_id: int, revision: int) -> None:
         """Record that a feed has changed at a revision, so that the processes that watch it are notified."""
         changed_feeds = self.changed_feeds(space)
         changed_feeds.latest.pop(bucket_id, None)

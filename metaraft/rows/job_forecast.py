@@ -24,7 +24,7 @@ class QuotaForecast:
         self._source_quotas = dict(quotas_of(rows, source))
         self.reserved = reserved
 
-    def reserve_step(self, new: Version | None, old: Version | None) -> str | None:
+    def reserve_quota_for_step(self, new: Version | None, old: Version | None) -> str | None:
         """Reserve quota for a step that writes `new` over `old`. Returns None, or the reason why the step does not fit.
 
         The reason does not reveal the usage figures of an account.

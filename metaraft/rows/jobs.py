@@ -17,7 +17,7 @@ from metaraft.protocol.commands.transactions import TRANSACTION_PIECES_MAX
 from metaraft.protocol.jobs import BucketJob, JobScope
 from metaraft.protocol.model import DeleteMarker, Inline, Parts, Version
 from metaraft.protocol.queries.jobs import SourceTargetPair
-from metaraft.rows.bucket_snapshots.differences import compare_views
+from metaraft.rows.bucket_snapshots.differences import compare_bucket_views
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.schema import Kind, Reader, bucket_key, prefix_range_end, space_key
 
@@ -87,11 +87,14 @@ def read_job_page(scope: JobScope, source: BucketView, target: BucketView, after
         unchanged, after = unchanged + is_equal, key
         if pair is not None:
             pieces += _count_chunk_references(pair.source)
-            fields = key, _without_content(pair.source), _without_content(pair.target)
+            fields = key, _version_without_content(pair.source), _version_without_content(pair.target)
             has_chunks = pair.source is not None and isinstance(pair.source.body, Parts)
             pairs.append(
                 SourceTargetPair(
-                    key, _without_content(pair.source, _NO_CHUNKS) if has_chunks else fields[1], fields[2], unchanged
+                    key,
+                    _version_without_content(pair.source, _NO_CHUNKS) if has_chunks else fields[1],
+                    fields[2],
+                    unchanged,
                 )
             )
             if (size := size + len(_encode(fields))) > PAGE_BYTES_MAX:
@@ -106,7 +109,7 @@ def _compare_source_and_target(
     the key, and whether the source and the target have equal objects."""
     is_restore = scope.kind == "restore"
     other = target if is_restore else BucketView(source.rows, source.bucket, 0)
-    for one in compare_views(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
+    for one in compare_bucket_views(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
         key = one.key.decode()
         if not one.changed:
             yield key, None, is_restore and current_object_in_view(source, key) is not None
@@ -123,5 +126,5 @@ def _count_chunk_references(version: Version | None) -> int:
     return sum(len(part.chunks) for part in version.body.parts)
 
 
-def _without_content(version: Version | None, body: Inline | Parts = _NO_BODY) -> Version | None:
+def _version_without_content(version: Version | None, body: Inline | Parts = _NO_BODY) -> Version | None:
     return version and replace(version, body=body, headers={}, user_metadata={}, checksums={}, replicas=None)

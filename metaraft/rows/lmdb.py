@@ -174,7 +174,7 @@ def used_bytes(env: lmdb.Environment) -> int:
     return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
 
 
-def tree_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
+def used_tree_page_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
     """Return the size of the pages that hold rows, plus the two header pages. This is the size of a compacted copy."""
     found = rows.stat()
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])

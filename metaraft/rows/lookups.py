@@ -114,7 +114,7 @@ def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
     No subjects are returned if `known` is 0.
     """
     revision = access_revision(rows)
-    return revision, access_changes(rows).subjects_changed_after(known) if 0 < known < revision else ()
+    return revision, access_changes(rows).subjects_changed_after_revision(known) if 0 < known < revision else ()
 
 
 def bucket_row(rows: Reader, name: str) -> bytes | None:
@@ -174,7 +174,7 @@ def describe_stripe(
     return ListedStripe(scheme, chunk_id, stripe.size, stripe.count, tuple(fragments))
 
 
-def is_converting(rows: Reader, bucket: Bucket) -> bool:
+def has_pending_conversion(rows: Reader, bucket: Bucket) -> bool:
     """Return whether a bucket has a pending conversion or rewrite, so that some of its data may not match its storage
     settings yet."""
     starts = (bucket_key(bucket.space, bucket.bucket_id, kind) for kind in (Kind.CONVERSION, Kind.REWRITE))
@@ -217,7 +217,7 @@ class RegisteredDisks:
         return self._is_registered[disk_id]
 
 
-def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[bytes]:
+def schemes_with_chunk_rows(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[bytes]:
     """Return the schemes that have CHUNK rows (or STRIPE rows, depending on `kind`), encoded as in the row keys. Costs
     one seek per scheme."""
     start = space_key(space, kind)
@@ -237,7 +237,7 @@ def erasure_schemes_in_use(rows: Reader, space: int, rows_max: int) -> tuple[Era
     A scheme is in use if it has a referenced stripe, or more than `rows_max` stripes.
     """
     found = []
-    for in_key in chunk_schemes(rows, space, Kind.STRIPE):
+    for in_key in schemes_with_chunk_rows(rows, space, Kind.STRIPE):
         scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
         assert isinstance(scheme, ErasureCoded), "only coded schemes have stripes"
         stripes = enumerate(rows_with_prefix(rows, start))

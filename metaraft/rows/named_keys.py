@@ -50,7 +50,7 @@ def find_named_key(rows: Reader, name: str) -> NamedKey | None:
     return None if row is None else _decode_key(row)
 
 
-def key_uses(rows: Reader, key: NamedKey) -> list[KeyVersionUsage]:
+def named_key_use_counts(rows: Reader, key: NamedKey) -> list[KeyVersionUsage]:
     """Return the use counts of all versions of a named key that are in use."""
     found = (rows.get(key_use_row_key(key.name, key.key_id, version.number)) for version in key.versions)
     return [decode_use(row) for row in found if row is not None]
@@ -75,7 +75,7 @@ def iter_named_keys_with_uses(rows: Reader, after: str = "") -> Iterator[ListedN
         yield ListedNamedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key))
 
 
-def describe_keyless_object(
+def describe_object_with_missing_key(
     rows: Reader, row_key: bytes, row: Version | Upload, named_key: str
 ) -> ObjectWithMissingKey:
     """Return the bucket, key and version or upload id of a row whose named key is missing, for a report."""

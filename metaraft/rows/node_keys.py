@@ -20,7 +20,7 @@ def host_state_key(recipient: bytes) -> bytes:
     return _HOST_STATE_PREFIX + recipient
 
 
-def read_registry(rows: Reader) -> Registry:
+def read_node_key_registry(rows: Reader) -> Registry:
     row = rows.get(REGISTRY_KEY)
     return Registry() if row is None else _decode_registry(row)
 

@@ -48,30 +48,32 @@ class PrefetchingReader:
         Raises lmdb.Error if LMDB fails.
         """
         cursor = self._txn.cursor()
-        return self.with_prefetch(islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, MAX_KEY)
+        return self.iter_rows_with_prefetch(
+            islice(cursor, part, None, parts) if cursor.set_range(start) else (), start, MAX_KEY
+        )
 
-    def with_prefetch(
+    def iter_rows_with_prefetch(
         self, rows: Iterable[tuple[bytes, bytes]], start: bytes, stop: bytes
     ) -> Iterator[tuple[bytes, bytes]]:
         """Yield `rows`, which come from the range [start, stop) in key order, and prefetch the leaf pages ahead of
         them."""
-        requests, due = self._prefetch_groups(start, stop), b""
+        requests, due = self._prefetch_leaf_groups(start, stop), b""
         for row in rows:
             while row[0] >= due != MAX_KEY:
                 due = next(requests, MAX_KEY)
             yield row
 
-    def prefetch_keys(self, keys: Iterable[bytes]) -> None:
+    def prefetch_leaves_of_keys(self, keys: Iterable[bytes]) -> None:
         """Prefetch the leaf pages that contain these keys."""
         if (root := self._root) is not None:
             with suppress(Corrupt):
                 self._prefetch_pages(next(self._tree.leaves(root, key))[1] for key in keys)
 
-    def prefetch_from(self, start: bytes) -> None:
+    def prefetch_leaves_from_key(self, start: bytes) -> None:
         """Prefetch the next leaf pages from the key `start` on, for a later transaction that will read them."""
-        list(islice(self._prefetch_groups(start, MAX_KEY), 2))
+        list(islice(self._prefetch_leaf_groups(start, MAX_KEY), 2))
 
-    def _prefetch_groups(self, start: bytes, stop: bytes) -> Iterator[bytes]:
+    def _prefetch_leaf_groups(self, start: bytes, stop: bytes) -> Iterator[bytes]:
         """Prefetch one group of leaf pages per iteration, and yield the key at which the next group should be
         prefetched."""
         if (root := self._root) is None:

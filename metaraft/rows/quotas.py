@@ -7,7 +7,7 @@ import msgspec
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.quotas import OWNER_QUOTA_MESSAGE_PREFIX, QUOTA_TWINS_MAX, Quota
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import must_preserve, preserved_usage_key, read_usage_total
+from metaraft.rows.bucket_snapshots.versions import must_preserve_version, preserved_usage_key, read_usage_total
 from metaraft.rows.lookups import decode_bucket, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -57,7 +57,7 @@ def twin_row_key(bucket: Bucket, revision: int | None = None) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TWIN) + (b"" if revision is None else revision.to_bytes(8))
 
 
-def twin_revisions(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
+def revisions_sharing_content(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
     """Return the revisions of a version's twins: the other versions that share its content through a restore. Quotas
     count them all once."""
     row = rows.get(twin_row_key(bucket, revision))
@@ -67,12 +67,12 @@ def twin_revisions(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ..
 def is_restore_free_of_quota(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
     """Return whether a restored copy of a version would be counted together with its source, and so needs no free
     quota."""
-    return level >= 4 and bucket.limited and len(twin_revisions(rows, bucket, revision)) < QUOTA_TWINS_MAX
+    return level >= 4 and bucket.limited and len(revisions_sharing_content(rows, bucket, revision)) < QUOTA_TWINS_MAX
 
 
 def removal_frees_quota(rows: Reader, bucket: Bucket, revision: int) -> bool:
     """Return whether removing the version with this revision lowers the quota usage."""
-    return not must_preserve(bucket, revision) and not twin_revisions(rows, bucket, revision)
+    return not must_preserve_version(bucket, revision) and not revisions_sharing_content(rows, bucket, revision)
 
 
 def quota_refusal(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
@@ -100,11 +100,11 @@ def unfinished_upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
     of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
     row = rows.get(of_bucket if quota.kind == "bucket" else owner_usage_key(bucket.space, bucket.owner))
     buckets = [bucket] if quota.kind == "bucket" else _buckets_with_preserved_data(rows, bucket.space, bucket.owner)
-    kept = sum(_usage_adjustment(rows, one).bytes for one in buckets)
+    kept = sum(_quota_usage_adjustment(rows, one).bytes for one in buckets)
     return quota.used.bytes - kept - (0 if row is None else _decode_usage(row).bytes)
 
 
-def _usage_adjustment(rows: Reader, bucket: Bucket) -> Usage:
+def _quota_usage_adjustment(rows: Reader, bucket: Bucket) -> Usage:
     """Return the quota usage of a bucket's preserved versions, minus the usage of restored versions that are counted
     only once."""
     kept, shared = read_usage_total(rows, preserved_usage_key(bucket)), read_usage_total(rows, twin_row_key(bucket))
@@ -133,7 +133,7 @@ def iter_quota_usage(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
     """Yield the items that add up to a bucket's quota usage: one for all its versions, and one for each unfinished
     upload and each part."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
-    yield sum_usage((Usage() if row is None else _decode_usage(row), _usage_adjustment(rows, bucket)))
+    yield sum_usage((Usage() if row is None else _decode_usage(row), _quota_usage_adjustment(rows, bucket)))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
     for upload_key, _ in rows.scan(start, prefix_range_end(start)):
         yield Usage()

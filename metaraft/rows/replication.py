@@ -29,7 +29,7 @@ def replication_rules_key(bucket: Bucket) -> bytes:
     return space_key(bucket.space, Kind.REPLICATION) + b"r" + bucket.bucket_id.to_bytes(8)
 
 
-def link_key(space: int, link: int) -> bytes:
+def replication_link_key(space: int, link: int) -> bytes:
     return _links_prefix(space) + link.to_bytes(8)
 
 
@@ -41,7 +41,7 @@ def verification_differences_key(space: int, link: int) -> bytes:
     return space_key(space, Kind.REPLICATION) + b"d" + link.to_bytes(8)
 
 
-def _ancestors_prefix(space: int) -> bytes:
+def _ancestor_clusters_prefix(space: int) -> bytes:
     return space_key(space, Kind.REPLICATION) + b"a"
 
 
@@ -69,25 +69,25 @@ def backlog_date_key(space: int, link: int, waiting: BacklogEntry) -> bytes:
     return backlog_prefix(space, link, b"d") + waiting.since_ms.to_bytes(8) + waiting.revision.to_bytes(8)
 
 
-def find_rules(rows: Reader, bucket: Bucket) -> ReplicationRuleSet | None:
+def find_replication_rules(rows: Reader, bucket: Bucket) -> ReplicationRuleSet | None:
     row = rows.get(replication_rules_key(bucket))
     return None if row is None else _decode_rules(bytes(row))
 
 
-def find_link(rows: Reader, space: int, link: int) -> Link | None:
-    row = rows.get(link_key(space, link)) if 0 <= link <= REVISION_MAX else None
+def find_replication_link(rows: Reader, space: int, link: int) -> Link | None:
+    row = rows.get(replication_link_key(space, link)) if 0 <= link <= REVISION_MAX else None
     return None if row is None else _decode_link(row)
 
 
-def links_of(rows: Reader, bucket: Bucket) -> Iterator[Link]:
+def replication_links_of(rows: Reader, bucket: Bucket) -> Iterator[Link]:
     """Yield the replication links of a bucket, one for each target of its rules."""
     for link_id in bucket.replication:
-        link = find_link(rows, bucket.space, link_id)
+        link = find_replication_link(rows, bucket.space, link_id)
         assert link is not None, "the links of a bucket exist"
         yield link
 
 
-def all_links(rows: Reader, space: int) -> list[Link]:
+def all_replication_links(rows: Reader, space: int) -> list[Link]:
     start = _links_prefix(space)
     return [_decode_link(value) for _, value in rows.scan(start, prefix_range_end(start))]
 
@@ -121,12 +121,12 @@ def ancestor_clusters(rows: Reader, space: int) -> tuple[AncestorCluster, ...]:
     """Return the clusters that this cluster was restored from, oldest first."""
     return tuple(
         msgspec.msgpack.decode(value, type=AncestorCluster)
-        for _, value in rows_with_prefix(rows, _ancestors_prefix(space))
+        for _, value in rows_with_prefix(rows, _ancestor_clusters_prefix(space))
     )
 
 
 def add_ancestor_cluster(rows: Rows, space: int, ancestor: AncestorCluster) -> None:
-    rows.put(_ancestors_prefix(space) + ancestor.revision.to_bytes(8), encode_row(ancestor))
+    rows.put(_ancestor_clusters_prefix(space) + ancestor.revision.to_bytes(8), encode_row(ancestor))
 
 
 def read_verification_differences(rows: Reader, space: int, link: int) -> tuple[Difference, ...]:
@@ -143,4 +143,4 @@ def replace_verification(rows: Rows, space: int, link: Link, new: Verification |
     """Store a link with a newly started verification, or with none, and delete the differences that the previous
     verification found."""
     delete_verification_differences(rows, space, link.link_id)
-    rows.put(link_key(space, link.link_id), encode_row(replace(link, verification=new)))
+    rows.put(replication_link_key(space, link.link_id), encode_row(replace(link, verification=new)))

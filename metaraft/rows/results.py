@@ -17,7 +17,7 @@ import struct
 
 import msgspec
 
-from metaraft.rows.schema import Kind, Rows, State, kind_prefix, prefix_range_end, results_key
+from metaraft.rows.schema import Kind, Rows, State, command_results_key, kind_prefix, prefix_range_end
 
 EXPIRED_ROWS_PER_ENTRY = 4
 """The maximum number of expired result rows that are deleted when one log entry is applied."""
@@ -48,14 +48,14 @@ class CommandResultStore:
     def __init__(self, rows: Rows, turn: int) -> None:
         self._rows = rows
         self._row_keys: dict[bytes, bytes] = {}  # maps an idempotency key to the key of the row with its result
-        self._begin_row(b"", -1)
+        self._begin_results_row(b"", -1)
         self._first_expiry_ms = self._find_first_expiry_ms()
         for row_key, row in rows.scan(_START, _STOP):
             results = dict(_decode(row))
             self._row_keys.update(dict.fromkeys(results, row_key))
             minute, number = _unpack_key(row_key)
             if number == turn:
-                self._begin_row(row_key, minute)
+                self._begin_results_row(row_key, minute)
                 self._add_to_newest_row(results)
         self._is_written = True
 
@@ -80,12 +80,12 @@ class CommandResultStore:
         ):
             self.flush()
             state.turn += 1
-            self._begin_row(results_key(minute, state.turn), minute)
+            self._begin_results_row(command_results_key(minute, state.turn), minute)
             self._first_expiry_ms = min(self._first_expiry_ms, minute * _MINUTE_MS)
         self._add_to_newest_row(results)
         self._is_written = False
 
-    def delete_expired(self, state: State) -> None:
+    def delete_expired_results(self, state: State) -> None:
         """Delete up to `EXPIRED_ROWS_PER_ENTRY` rows of expired results."""
         swept = 0
         while self._first_expiry_ms <= state.results_ms and swept < EXPIRED_ROWS_PER_ENTRY:
@@ -108,7 +108,7 @@ class CommandResultStore:
             self._rows.put(self._newest_key, _encode(list(self._newest.items())))
             self._is_written = True
 
-    def _begin_row(self, row_key: bytes, minute: int) -> None:
+    def _begin_results_row(self, row_key: bytes, minute: int) -> None:
         self._newest: dict[bytes, bytes] = {}
         self._newest_key, self._newest_minute, self._newest_bytes = row_key, minute, 0
 

@@ -13,7 +13,7 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     kind_prefix,
     part_key,
     version_key,
@@ -37,7 +37,7 @@ def rewrite_queue_key(version_row: bytes) -> bytes:
 
 def find_version(rows: Reader, bucket: Bucket, key: str, revision: int) -> tuple[bytes, bytes] | None:
     """Return the row of the live or preserved version with this key and revision, or None."""
-    if invalid_object_key(key, key.encode()) is not None or not 0 < revision <= REVISION_MAX:
+    if invalid_object_key_reason(key, key.encode()) is not None or not 0 < revision <= REVISION_MAX:
         return None
     return find_live_or_preserved_row(
         rows, version_key(versions_prefix(bucket.space, bucket.bucket_id, key.encode()), revision)

@@ -231,7 +231,7 @@ class State(msgspec.Struct, array_like=True):
     @property
     def expiry_ms(self) -> int:
         """The current time for lifecycle rules, which decides when objects expire or transition."""
-        return self.state_time_ms if self.clock is None else self.clock.for_expiry.trusted_now_ms
+        return self.state_time_ms if self.clock is None else self.clock.expiry_clock.trusted_now_ms
 
 
 class Space(msgspec.Struct, array_like=True):
@@ -381,7 +381,7 @@ def owner_usage_key(space: int, owner: str) -> bytes:
     return _SPACE.pack(Kind.OWNER_USAGE, space) + owner.encode()
 
 
-def setting_key(space: int, bucket_id: int, name: str) -> bytes:
+def bucket_setting_key(space: int, bucket_id: int, name: str) -> bytes:
     return _BUCKET.pack(Kind.SETTING, space, bucket_id) + name.encode()
 
 
@@ -445,7 +445,7 @@ def part_key(space: int, upload_id: bytes, number: int, kind: Kind = Kind.PART) 
     return _SPACE.pack(kind, space) + upload_id + _NUMBER.pack(number)
 
 
-def assembly_key(space: int, upload_id: bytes) -> bytes:
+def upload_assembly_key(space: int, upload_id: bytes) -> bytes:
     return _SPACE.pack(Kind.ASSEMBLY, space) + upload_id
 
 
@@ -506,7 +506,7 @@ def unreferenced_chunk_key(space: int, zero_since: int, scheme: bytes, chunk_id:
     return _BUCKET.pack(Kind.ZERO, space, zero_since) + scheme + chunk_id
 
 
-def results_key(expiry_minute: int, turn: int) -> bytes:
+def command_results_key(expiry_minute: int, turn: int) -> bytes:
     """Return the key of a row of command results. `turn` is the row's sequence number."""
     return _RESULTS_KEY_FORMAT.pack(Kind.RESULTS, expiry_minute, turn)
 
@@ -518,7 +518,7 @@ def prefix_range_end(start: bytes) -> bytes:
     return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
-def invalid_object_key(key: str, encoded: bytes) -> str | None:
+def invalid_object_key_reason(key: str, encoded: bytes) -> str | None:
     """Return the reason why `key` is not a valid object key, or None if it is valid. `encoded` is the key in UTF-8."""
     if not 0 < len(encoded) <= KEY_BYTES_MAX:
         return f"a key has 1 to {KEY_BYTES_MAX} bytes of UTF-8, this one {len(encoded)}"

@@ -22,13 +22,13 @@ def sign_outs_of(rows: Reader, owner: bytes) -> SignOuts:
     return SignOuts() if row is None else decode_sign_outs(row)
 
 
-def sign_out_all(rows: Rows, now_s: int) -> None:
+def sign_out_all_sessions(rows: Rows, now_s: int) -> None:
     """Sign out all console sessions that have been issued so far, by writing a row without an owner. Only a recovery
     calls this."""
     rows.put(sign_outs_key(b""), encode_row(SignOuts(((now_s + _SIGN_OUT_ALL_KEPT_S, EVERY_SESSION),), now_s)))
 
 
 def effective_sign_outs(rows: Reader, owner: bytes) -> SignOuts:
-    """Return the signed-out sessions of an owner, including the effect of the last `sign_out_all`."""
+    """Return the signed-out sessions of an owner, including the effect of the last `sign_out_all_sessions`."""
     own, all_until_s = sign_outs_of(rows, owner), sign_outs_of(rows, b"").floor_s
     return SignOuts(((all_until_s, EVERY_SESSION), *own.ended), own.floor_s) if all_until_s else own

@@ -35,15 +35,15 @@ def slices_of_epoch(rows: Reader, epoch: int) -> int:
     """Return the slices (partitions of the background work) that a steward's command with this epoch may work on, as a
     bit mask.
 
-    `fenced_by_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and the
-    epoch of a share that has ended covers none.
+    `fenced_by_work_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and
+    the epoch of a share that has ended covers none.
     """
     if epoch <= LEASE_EPOCH_MAX:
         return ALL_SLICES
     return next((one.share.slices for one in read_steward_shares(rows).held if one.share.epoch == epoch), 0)
 
 
-def share_for_query(rows: Reader, epoch: int | None) -> Share:
+def work_share_for_query(rows: Reader, epoch: int | None) -> Share:
     """Return the share of the background work that a query with this epoch may list.
 
     `epoch` is None for a steward of a release that does not divide the work. From feature level 4 on, such a steward

@@ -26,7 +26,7 @@ class _ListingTimeout(Exception):
     pass
 
 
-def _preload_and_copy(value: memoryview) -> bytes:
+def _preload_and_copy_value(value: memoryview) -> bytes:
     if len(value) > _GIL_RELEASE_BYTES:
         sha256(value[-_GIL_RELEASE_BYTES:])
     return bytes(value)
@@ -36,7 +36,7 @@ class ThreadReader(GapVerifyingReader):
     """A row reader for use in a thread. Like `GapVerifyingReader` it checks that no damaged page hides a row, but it
     releases the GIL while it waits for pages."""
 
-    copy = staticmethod(_preload_and_copy)
+    copy = staticmethod(_preload_and_copy_value)
 
     @override
     def scan_without_gap_checks(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -44,7 +44,7 @@ class ThreadReader(GapVerifyingReader):
 
         The leaf pages are prefetched, because waiting for each of them would take most of the time.
         """
-        return PrefetchingReader(self._gaps.tree, self._txn).with_prefetch(
+        return PrefetchingReader(self._gaps.tree, self._txn).iter_rows_with_prefetch(
             super().scan_without_gap_checks(start, stop), start, stop
         )
 
@@ -86,7 +86,7 @@ class _BytesTransaction:
         self._txn = txn
 
     def get(self, key: bytes) -> bytes | None:
-        return None if (value := self._txn.get(key)) is None else _preload_and_copy(value)
+        return None if (value := self._txn.get(key)) is None else _preload_and_copy_value(value)
 
     def cursor(self) -> "_BytesCursor":
         return _BytesCursor(self._txn.cursor())
@@ -98,4 +98,4 @@ class _BytesCursor:
         self.set_range = cursor.set_range
 
     def __iter__(self) -> Iterator[tuple[bytes, bytes]]:
-        return ((bytes(key), _preload_and_copy(value)) for key, value in self._cursor)
+        return ((bytes(key), _preload_and_copy_value(value)) for key, value in self._cursor)

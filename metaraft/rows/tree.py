@@ -185,7 +185,7 @@ class Tree:
             raise _damaged_page_error(transaction & 1, "names a wrong root")
         return depth, page, last_page
 
-    def verify_path(
+    def verify_path_to_leaf(
         self,
         root: Root,
         verified: dict[int, _BranchPage],
@@ -360,7 +360,7 @@ class GapVerifier:
             at = bisect_right(self._lows, start)
             low, high = self._lows[at - 1], self._highs[at - 1]
             if high <= start:
-                own_low, high = self.tree.verify_path(self._root, self._branches, start)[-1]
+                own_low, high = self.tree.verify_path_to_leaf(self._root, self._branches, start)[-1]
                 # Merges adjacent verified ranges, so that a long gap is later skipped in one step.
                 if own_low <= self._highs[at - 1]:
                     self._highs[at - 1] = high
@@ -381,12 +381,12 @@ class GapVerifier:
         """Verify all nodes of a leaf that `verify_gap_within_leaf` has returned."""
         self.tree.verify_leaf(number, self._root[2])
 
-    def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
+    def verify_sibling_pages(self, key: bytes, *, of_branches: bool) -> None:
         """Verify the pages that lead to a key, and the leaves on both sides of the key's leaf.
 
         With `of_branches`, also verify the neighbours of each branch page on the path.
         """
-        verify = partial(self.tree.verify_path, self._root, self._branches, may_be_cold=True)
+        verify = partial(self.tree.verify_path_to_leaf, self._root, self._branches, may_be_cold=True)
         ranges = verify(key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:
             verify(low, bisect_left)

@@ -73,7 +73,7 @@ class GapVerifyingReader:
         cursor, at, self._at = self._cursor, self._at, b""
         # Fast path: the wanted row directly follows the last one, as in most steps of a listing.
         is_next = b"" < at < start and cursor.next() and bytes(cursor.key()) >= start
-        if not (is_next or self._seek_and_verify(cursor, start)):
+        if not (is_next or self._seek_and_verify_previous_row(cursor, start)):
             self._gaps.verify(start, stop)
             return None
         found, stored = cursor.item()
@@ -98,7 +98,7 @@ class GapVerifyingReader:
         return self.first(start, stop)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for found, stored in cursor if self._seek_and_verify(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek_and_verify_previous_row(cursor := self._txn.cursor(), start) else ():
             if time.monotonic() > self.check_at:
                 self.check_at = self._check()
             value = verify_and_strip_checksum(key := bytes(found), self.copy(stored))
@@ -118,7 +118,7 @@ class GapVerifyingReader:
         This takes less than half the time of `scan`, but a damaged page may hide rows.
         """
         copy, monotonic = self.copy, time.monotonic
-        for found, stored in cursor if self._seek_and_verify(cursor := self._txn.cursor(), start) else ():
+        for found, stored in cursor if self._seek_and_verify_previous_row(cursor := self._txn.cursor(), start) else ():
             if monotonic() > self.check_at:
                 self.check_at = self._check()
             key, value = bytes(found), bytes(stored) if len(stored) <= SINGLE_PAGE_VALUE_BYTES_MAX else copy(stored)
@@ -136,7 +136,7 @@ class GapVerifyingReader:
         `Tree.split_keys`)."""
         return self._gaps.split_keys(start, stop, count)
 
-    def _seek_and_verify(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
+    def _seek_and_verify_previous_row(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
         """Move the cursor to the first row at or after `start`, and verify the preceding row. Returns whether there is
         such a first row."""
         is_found = cursor.set_range(start)
@@ -198,17 +198,23 @@ class GapVerifyingRows(LmdbRows):
         search = self._searches[key[:1]]
         if search.low < key < search.high:
             return None
-        row = self._find_and_cache_gap(search, key, key + b"\0")
+        row = self._find_first_row_and_cache_gap(search, key, key + b"\0")
         return None if row is None else row[1]
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         search = self._searches[start[:1]]
-        return None if search.low < start and stop <= search.high else self._find_and_cache_gap(search, start, stop)
+        return (
+            None
+            if search.low < start and stop <= search.high
+            else self._find_first_row_and_cache_gap(search, start, stop)
+        )
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         return GapVerifyingReader(self._buffers, self._gaps).scan(start, stop)
 
-    def _find_and_cache_gap(self, search: _LastLookup, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
+    def _find_first_row_and_cache_gap(
+        self, search: _LastLookup, start: bytes, stop: bytes
+    ) -> tuple[bytes, bytes] | None:
         """Return the first row in [start, stop), or None. Store the verified empty key range around `start` in
         `search`."""
         cursor, search.high = search.cursor, b""
@@ -244,7 +250,7 @@ class GapVerifyingRows(LmdbRows):
             # its row exists.
             if search.low < key < search.high:
                 search.low = key
-        elif search.low < key < search.high or self._find_and_cache_gap(search, key, key + b"\0") is None:
+        elif search.low < key < search.high or self._find_first_row_and_cache_gap(search, key, key + b"\0") is None:
             # Inserts through the cursor, because a new search from the root could be misdirected by a damaged key.
             if not search.cursor.put(key, stored, False, False):
                 raise _out_of_order_error(key)
@@ -274,7 +280,7 @@ class GapVerifyingRows(LmdbRows):
         before, self._pages = self._pages, pages
         has_other_branches = pages["branch_pages"] != before["branch_pages"]
         if has_other_branches or pages["leaf_pages"] < before["leaf_pages"]:
-            self._gaps.verify_siblings(key, of_branches=has_other_branches)
+            self._gaps.verify_sibling_pages(key, of_branches=has_other_branches)
         elif leaf:
             self._gaps.verify_leaf(leaf)
         else:

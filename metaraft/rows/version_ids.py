@@ -33,7 +33,7 @@ def version_id_index_key(row_key: bytes, version: Version) -> bytes | None:
     return version_key(_id_index_prefix(row_key[:-REVISION_BYTES], version.stored_id), version.revision)
 
 
-def candidate_revisions(rows: Reader, versions: bytes, which: VersionSelector) -> Iterator[int]:
+def candidate_revisions_of_version(rows: Reader, versions: bytes, which: VersionSelector) -> Iterator[int]:
     """Yield the revisions that the version `which` of a key may have. The caller must check each with
     `VersionSelector.matches`.
 

@@ -55,8 +55,8 @@ _log = get_logger("metaraft")
 class Compaction:
     """Compacts the database of the member in `folder` when that is due.
 
-    The log must keep the entries from `oldest_needed_index` on. Any code that syncs or extends the database in a thread
-    must hold `lock`.
+    The log must keep the entries from `oldest_needed_log_index` on. Any code that syncs or extends the database in a
+    thread must hold `lock`.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class Compaction:
         self._clean_up()
 
     @property
-    def oldest_needed_index(self) -> int | None:
+    def oldest_needed_log_index(self) -> int | None:
         return next((copy.index for copy in self._copier.copies if copy.purpose == "a compaction"), None)
 
     def maybe_start(self) -> None:
@@ -100,13 +100,13 @@ class Compaction:
             with self._copier.begin_copy("a compaction") as progress:
                 await in_thread(self._create_empty_copy_file)
                 snapshot = await progress.write_to_file(file := self._work_folder / DATA_FILE, hashes=False)
-                await verify_snapshot_in_thread(file, snapshot, progress.begin_step("check", snapshot.size))
-                self._copy = copy = await in_thread(self._open_copy)
+                await verify_snapshot_in_thread(file, snapshot, progress.begin_progress_step("check", snapshot.size))
+                self._copy = copy = await in_thread(self._open_compacted_copy)
                 await self._apply_log_until_nearly_current(copy)
                 async with self.lock, applier.paused():
                     await self._apply_missing_entries(copy)
                     async with self._direct.readers_disconnected():
-                        await in_thread(self._switch_to_copy, copy)
+                        await in_thread(self._switch_to_compacted_copy, copy)
         except (TrilithError, OSError) as error:
             _log.warning("database_not_compacted", reason=str(error))
             is_done = False
@@ -137,7 +137,7 @@ class Compaction:
         sync_directory(self._file.parent)
         (self._work_folder / DATA_FILE).touch(0o600)
 
-    def _open_copy(self) -> Store:
+    def _open_compacted_copy(self) -> Store:
         config, first = self._config, initial_membership(self._config)
         return Store.open(
             self._work_folder, cluster_id=config.cluster_id, limits=config.limits, initial_membership=first
@@ -163,7 +163,7 @@ class Compaction:
             entries = self._journal.entries(first, min(end, first + SLICE_ENTRIES_MAX), SLICE_BYTES_MAX)
             await in_thread(copy.apply, entries)
 
-    def _switch_to_copy(self, copy: Store) -> None:
+    def _switch_to_compacted_copy(self, copy: Store) -> None:
         if (found := copy.summarize().set_hash) != (wanted := self._store.summarize().set_hash):
             raise Corrupt(
                 "CopyDamaged", f"the compacted copy differs from the database: its checksum is {found}, not {wanted}"

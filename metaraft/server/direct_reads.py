@@ -120,7 +120,7 @@ class DirectReads:
                     break
         reply.ok(encode(FindResponse(notice, answers)))
 
-    async def read_if_applied(self, request: Request) -> bytes:
+    async def read_if_index_applied(self, request: Request) -> bytes:
         """Answer a query if this database has applied the requested index, otherwise return empty bytes.
 
         See `metaraft.protocol.shared_reads`. Raises the same errors as `answer_queries_with_raft_state`.
@@ -145,7 +145,7 @@ class DirectReads:
         if ready_loop.status.commit < index:
             request_commit_index()
         with trio.move_on_after(CATCH_UP_TIMEOUT_S):
-            await ready_loop.applier.wait_applied(index)
+            await ready_loop.applier.wait_until_index_applied(index)
         with suppress(TrilithError, OSError):
             if self._had_leader and ready_loop.applier.applied >= index:
                 return query and encode((await self._store.read(self._store.run_query_with_reader, query))[:3])
@@ -153,10 +153,10 @@ class DirectReads:
 
     def _encode_raft_state(self, ready_loop: ReadyLoop, applied: int) -> bytes:
         return self._writer.encode(
-            ready_loop.status, applied, ready_loop.unapplied.keys_changed_after(applied), inf, offered=True
+            ready_loop.status, applied, ready_loop.unapplied.keys_changed_after_index(applied), inf, offered=True
         )
 
-    async def serve_reader(self, request: Request, stream: TransferStream) -> None:
+    async def serve_direct_reader(self, request: Request, stream: TransferStream) -> None:
         """Send a direct reader the database's location and the shared memory with this member's Raft state, and keep
         the connection open until either side exits.
 

@@ -59,7 +59,7 @@ class HealthReports:
         """The largest offset between another member's clock and this member's clock."""
 
     @property
-    def is_any_member_copying(self) -> bool:
+    def is_any_member_copying_database(self) -> bool:
         """Whether another member is currently copying its database."""
         return any(report.is_copying for _, report, _ in self._reports.values())
 
@@ -90,7 +90,7 @@ class HealthReports:
         self._evaluate_space(reports, membership, len(awaited))
         behind = {slot for slot, report in reports.items() if report.is_behind}
         others = (membership.voters & reports.keys()) - behind - {self._slot}
-        self._current = {slot: reports[slot] for slot in others if self.check_space(slot, reports[slot]) is None}
+        self._current = {slot: reports[slot] for slot in others if self.check_member_space(slot, reports[slot]) is None}
         self._successors = set(self._current) if own.is_behind else self._successors - behind
 
     def _evaluate_space(self, reports: Mapping[int, MemberReport], membership: Membership, awaited: int) -> None:
@@ -106,7 +106,10 @@ class HealthReports:
             return None
 
         self._successors = set()
-        self.growth_refusal, self.all_commands_refusal = verdict(self.check_space), verdict(_check_space_exhausted)
+        self.growth_refusal, self.all_commands_refusal = (
+            verdict(self.check_member_space),
+            verdict(_check_space_exhausted),
+        )
         full = frozenset(slot for slot in reports if reports[slot].room_used_up)
         others = (membership.voters & reports.keys()) - full - {self._slot}
         self.is_dispensable = len(others) + awaited >= membership.majority
@@ -129,7 +132,7 @@ class HealthReports:
         able = (slot for slot, report in self._current.items() if report.level >= _FOLLOWER_SNAPSHOT_LEVEL)
         return tuple(sorted(slot for slot in able if lags.get(slot, math.inf) <= LAG_ENTRIES_MAX))
 
-    def check_space(self, slot: int, report: MemberReport) -> Unavailable | None:
+    def check_member_space(self, slot: int, report: MemberReport) -> Unavailable | None:
         """Return the error that explains why a member has no space for more metadata, or None if it has space."""
         limits = self._limits
         if limits.log_bytes_max is not None and report.log_bytes > limits.log_bytes_max:

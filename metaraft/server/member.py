@@ -25,7 +25,7 @@ from cluster.containment import log_or_reraise_connection_error
 from cluster.disk import Disk
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.idle import record_activity, sleep_until_poll
+from cluster.idle import record_activity, sleep_until_next_poll
 from cluster.limits import MAP_PERCENT_MAX, MIB, Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
@@ -33,8 +33,8 @@ from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Peer, Reply, Request, ResponseBatcher, Service
 from cluster.tasks import in_thread, move_on_after_unfrozen_time
-from cluster.tracing.spans import open_exporter, with_tracing
-from cluster.volumes import volume_of
+from cluster.tracing.spans import open_exporter, wrap_service_with_tracing
+from cluster.volumes import volume_of_folder
 from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
@@ -73,11 +73,11 @@ from metaraft.server.proposals import not_leader_error
 from metaraft.server.reads import check_query_size
 from metaraft.server.ready_loop import STALLED_SYNC_S, ReadyLoop
 from metaraft.server.registry_copy import send_host_keys, sync_key_registry_to_host
-from metaraft.server.slowdown import CopyThrottle
+from metaraft.server.slowdown import DatabaseCopyThrottle
 from metaraft.snapshot.copier import DatabaseCopier
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish_snapshot_install
-from metaraft.snapshot.log_retention import LogRetention, RetentionLimits
+from metaraft.snapshot.log_retention import LogRetention, LogRetentionLimits
 from metaraft.snapshot.serve import SnapshotServer
 from metaraft.storage.applier import DiskFailed, translate_disk_errors
 from metaraft.storage.database import Store
@@ -113,7 +113,7 @@ def _ignore_not_leader_error(refusal: Unavailable | None) -> Unavailable | None:
     return None if refusal is None or refusal.code == "NotLeader" else refusal
 
 
-class _AdmissionChecks(msgspec.Struct, frozen=True):
+class _CommandAdmissionChecks(msgspec.Struct, frozen=True):
     """The cached result of the checks that one command has passed, reused for commands that arrived together with
     it."""
 
@@ -152,14 +152,14 @@ class Member:
         self._reports = HealthReports(node.slot, config.limits)
         self._reserve = JournalSpaceReserve(config.timings)
         self._leader_commit = 0
-        self._slowdown = CopyThrottle()
+        self._slowdown = DatabaseCopyThrottle()
         self._cut_at = 0.0
         self._retention = LogRetention()
         self._skewed = False
         self._draining = False
         self._prefetching = 0
-        self._admission: _AdmissionChecks | None = None
-        self._connections = MemberChannels(config, me, self._on_connection_change, self._compare_history)
+        self._admission: _CommandAdmissionChecks | None = None
+        self._connections = MemberChannels(config, me, self._on_connection_change, self._compare_log_history_with_peer)
         self._channels = self._connections.by_slot
         self._divergence = DivergenceDetector(node.slot, [member.slot for member in config.member])
         self.journal = open_journal(
@@ -180,14 +180,14 @@ class Member:
                 initial_membership=initial_membership(config),
             )
             opened.callback(self.store.close)
-            self.journal.verify_from(self.store.applied)
+            self.journal.verify_segments_from_index(self.store.applied)
             opened.pop_all()
-        self._volume = volume_of(self._directory)
+        self._volume = volume_of_folder(self._directory)
         self._space = DriveSpace.measure(self._directory)
         self._snapshot_bytes = 0  # free space that the member needs before it can fetch a snapshot
         self._is_stuck = False  # True if entries or a snapshot did not fit on the drive
         self._refusals: dict[str, bool] = {}
-        self._preallocate()
+        self._preallocate_journal_and_database()
         self.copier = DatabaseCopier(self.store, config.limits, lambda: self._slowdown.factor)
         self._backups = BackupServer(self.copier, self._directory, node.name, config, self._callers)
         self._histories = PeerHistories(
@@ -267,27 +267,27 @@ class Member:
             flush_responses=responses.flush,
         )
         snapshots = self._snapshots
-        service = with_tracing(
+        service = wrap_service_with_tracing(
             Service(
                 SERVICE,
                 handlers={
                     Method.STATUS: self._handle_status,
-                    Method.READ_AT: self._direct.read_if_applied,
+                    Method.READ_AT: self._direct.read_if_index_applied,
                     Method.READ_AFTER: partial(
                         self._direct.read_after_catch_up, self.ready_loop, self._request_commit_index
                     ),
-                    Method.SCRUB_MIRROR: self._scrub_mirror,
+                    Method.SCRUB_MIRROR: self._scrub_metadata_mirror,
                     Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
                     Method.LOGS: partial(serve_logs, config, self._callers.refuse_chunk_daemons),
-                    Method.SNAPSHOT_OFFER: snapshots.handle_offer,
-                    Method.SNAPSHOT_READ: snapshots.handle_read,
-                    Method.SNAPSHOT_DONE: snapshots.handle_done,
+                    Method.SNAPSHOT_OFFER: snapshots.handle_snapshot_offer,
+                    Method.SNAPSHOT_READ: snapshots.handle_snapshot_read,
+                    Method.SNAPSHOT_DONE: snapshots.handle_snapshot_done,
                 },
                 inline={
                     Method.COMMIT: self._handle_commit,
                     Method.READ: self._handle_read,
                     Method.INDEX: self._handle_read_index,
-                    Method.HISTORY: self._handle_history,
+                    Method.HISTORY: self._handle_log_history_request,
                     Method.NOTICE: partial(self._direct.send_raft_state, self.ready_loop),
                     Method.FIND: partial(self._direct.answer_queries_with_raft_state, self.ready_loop),
                     **self._membership_sync.rpc_handlers(self.ready_loop),
@@ -303,7 +303,7 @@ class Member:
                 },
                 transfers={
                     Method.BACKUP: self._backups.handle_backup_request,
-                    Method.DIRECT: self._direct.serve_reader,
+                    Method.DIRECT: self._direct.serve_direct_reader,
                 },
                 on_received=self._step_ready_loop,
                 responses=responses,
@@ -363,10 +363,10 @@ class Member:
         if not is_up:
             self._histories.handle_disconnect(slot)
 
-    async def _compare_history(self, slot: int, channel: Channel) -> None:
+    async def _compare_log_history_with_peer(self, slot: int, channel: Channel) -> None:
         await self._histories.compare_on_each_connection(slot, channel)
 
-    def _handle_history(self, request: Request, reply: Reply) -> None:
+    def _handle_log_history_request(self, request: Request, reply: Reply) -> None:
         reply.ok(
             self._histories.handle_history_request(
                 self._callers.require_member_slot(request), request.decode_body(decode_history)
@@ -374,17 +374,17 @@ class Member:
         )
 
     def _send_raft_message(self, slot: int, message: Message) -> None:
-        if (channel := self._channels.get(slot)) is None or not self._histories.may_send(slot, message):
+        if (channel := self._channels.get(slot)) is None or not self._histories.may_send_raft_message(slot, message):
             return
         body = encode_message(self.journal.incarnation, message)
         if type(message) is not SlowSync:
-            channel.post_nowait(Method.RAFT, body)
+            channel.send_one_way_nowait(Method.RAFT, body)
         elif self.store.level >= SLOW_SYNC_LEVEL:
-            channel.post_if_send_queue_empty(Method.RAFT, body)
+            channel.send_one_way_if_queue_empty(Method.RAFT, body)
 
     def _request_commit_index(self) -> None:
         if (channel := self._channels.get(self.ready_loop.status.leader or 0)) is not None:
-            channel.post_nowait(Method.SEND_COMMIT, b"")
+            channel.send_one_way_nowait(Method.SEND_COMMIT, b"")
 
     async def _call_member(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
         if slot not in self._channels:
@@ -417,16 +417,16 @@ class Member:
     def _handle_leader_status(self, slot: int, body: bytes) -> None:
         leader_status, status = decode_leader_update(body), self.ready_loop.status
         if leader_status.term == status.term and slot == status.leader:
-            self._retention.follow_leader(leader_status, trio.current_time())
+            self._retention.adopt_leader_retention(leader_status, trio.current_time())
             self._leader_commit, self._slowdown.factor = leader_status.commit, leader_status.slowdown
-            self.ready_loop.clock.follow_leader(leader_status.state_time_ms, trio.current_time())
+            self.ready_loop.clock.adopt_leader_time(leader_status.state_time_ms, trio.current_time())
             self._divergence.set_checksum_mismatch(leader_status.dispute, slot)
             needed = self._node.slot in leader_status.need_snapshot and not self._build_health_report().room_used_up
             followers = leader_status.connected_snapshot_sources(
                 [other for other, channel in self._channels.items() if channel.connected]
             )
             index_min = leader_status.retained.get(self._node.slot, 0)
-            self._fetcher.set_needed(slot, needed=needed, followers=followers, index_min=index_min)
+            self._fetcher.set_snapshot_needed(slot, needed=needed, followers=followers, index_min=index_min)
 
     def _handle_health_report(self, slot: int, body: bytes) -> None:
         report, membership = decode_member_report(body), self.ready_loop.status.membership
@@ -450,16 +450,16 @@ class Member:
             if not self._has_quorum() or self._reports.growth_refusal is not None:
                 record_activity()
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._build_health_report()
-            self._divergence.set_slots(status.membership.quorum_slots)
+            self._divergence.set_majority_slots(status.membership.quorum_slots)
             self._divergence.add_row_checksums(self._node.slot, report.points, trio.current_time())
             if ready_loop.is_leader:
                 ready_loop.maybe_promote_learner()
                 leader_status = encode(self._build_leader_status())
                 for channel in self._channels.values():
-                    channel.post_nowait(Method.NOTE, leader_status)
+                    channel.send_one_way_nowait(Method.NOTE, leader_status)
             elif status.leader is not None and status.leader in self._channels:
-                self._channels[status.leader].post_nowait(Method.REPORT, encode(report))
-            await self._histories.raise_if_fork(self._channels)
+                self._channels[status.leader].send_one_way_nowait(Method.REPORT, encode(report))
+            await self._histories.raise_if_in_forked_cluster(self._channels)
             self.store.acknowledged = max(self.store.acknowledged, self._retention.safe_cut)
             if (difference := self._divergence.find_own_row_difference()) is not None:
                 if difference.certain:
@@ -470,7 +470,7 @@ class Member:
             self._reserve.update(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_compact_log()
             # An idle member may skip one interval, because its health report stays valid for longer than that.
-            await sleep_until_poll(STATUS_EXCHANGE_INTERVAL_S, ticks=2)
+            await sleep_until_next_poll(STATUS_EXCHANGE_INTERVAL_S, ticks=2)
 
     def _build_leader_status(self) -> LeaderUpdate:
         ready_loop, status, now = self.ready_loop, self.ready_loop.status, trio.current_time()
@@ -481,7 +481,7 @@ class Member:
         self._retention.update_as_leader(status, lags, ready_loop.first_index, now)
         is_fetched = not self._retention.retention_start_by_slot.keys().isdisjoint(status.needs_snapshot)
         self._slowdown.adjust_slowdown_factor(
-            is_sending=is_fetched or bool(self.copier.copies) or self._reports.is_any_member_copying
+            is_sending=is_fetched or bool(self.copier.copies) or self._reports.is_any_member_copying_database
         )
         return LeaderUpdate(
             status.term,
@@ -517,7 +517,10 @@ class Member:
             room_used_up=used_up or self._is_stuck or store.is_map_full,
             short_of_map=short_of_map,
             is_behind=self._backlog_entries > BEHIND_ENTRIES
-            or (self._backlog_entries > LAG_ENTRIES_MAX and journal.estimate_bytes_after(store.applied) > BEHIND_BYTES),
+            or (
+                self._backlog_entries > LAG_ENTRIES_MAX
+                and journal.estimate_bytes_after_index(store.applied) > BEHIND_BYTES
+            ),
             is_copying=bool(self.copier.copies),
         )
 
@@ -540,7 +543,7 @@ class Member:
                 self._refusals[refused] = bool(refusal)
                 _log.warning(refused if refusal else allowed, reason=str(refusal or ""))
         if reports.all_commands_refusal is not None:
-            self.ready_loop.commits.refuse_waiting(reports.all_commands_refusal)
+            self.ready_loop.commits.refuse_waiting_commands(reports.all_commands_refusal)
         skewed = abs(reports.skew_ms) > SKEW_MS_MAX
         if skewed != self._skewed:
             self._skewed = skewed
@@ -556,11 +559,11 @@ class Member:
             )
         if own.short_of_space or own.room_used_up:
             return self._space.describe_shortage(self._limits, self._snapshot_bytes)
-        lack = self._reports.check_space(self._node.slot, own)
+        lack = self._reports.check_member_space(self._node.slot, own)
         return "" if lack is None else lack.message
 
     def _check_drive_stall(self, waited_s_min: float) -> Unavailable | None:
-        if (waited_s := self.ready_loop.stalled_s) <= waited_s_min:
+        if (waited_s := self.ready_loop.drive_stall_duration_s) <= waited_s_min:
             return None
         message = f"the drive of {self._directory} is frozen or hangs: a write has been waiting for {waited_s:.0f} s"
         return Unavailable("DriveHangs", message)
@@ -570,16 +573,16 @@ class Member:
 
         Blocks; call it in a thread, because the disk may hang.
         """
-        self._preallocate()
+        self._preallocate_journal_and_database()
         with translate_disk_errors():
             self._space, self._snapshot_bytes = (
                 DriveSpace.measure(self._directory),
                 self._fetcher.check_needed_free_bytes(),
             )
-            self._is_stuck = self.ready_loop.lacks_space() or self._snapshot_bytes > 0
+            self._is_stuck = self.ready_loop.still_lacks_journal_space() or self._snapshot_bytes > 0
             self._direct.release_dead_readers()
 
-    def _preallocate(self) -> None:
+    def _preallocate_journal_and_database(self) -> None:
         """Preallocate journal and database space. Blocks.
 
         If the drive fills up, this space holds the commands that are accepted until all members refuse to add metadata.
@@ -591,7 +594,7 @@ class Member:
     async def _maybe_compact_log(self) -> None:
         """Compact the log by deleting the entries that are durable in the database and that nobody else still needs."""
         now, journal, space, applied = trio.current_time(), self.journal, self._space, self.ready_loop.applier.applied
-        allowance = RetentionLimits.compute(
+        allowance = LogRetentionLimits.compute(
             self._limits,
             log_bytes=journal.bytes,
             database_bytes=self.store.tree_bytes,
@@ -600,8 +603,8 @@ class Member:
         )
         needed_from = partial(self._retention.compaction_index, journal, allowance, self.mirror.oldest_needed_index)
         highest = min(applied, self.mirror.index_retained_for_volume_copies(space.free, allowance.most))
-        if self.compaction.oldest_needed_index is not None:
-            highest = min(highest, self.compaction.oldest_needed_index)
+        if self.compaction.oldest_needed_log_index is not None:
+            highest = min(highest, self.compaction.oldest_needed_log_index)
         if now < self._cut_at or journal.bytes_after_compaction(min(needed_from(), highest)) >= journal.bytes:
             return
         self._cut_at = now + LOG_COMPACTION_INTERVAL_S
@@ -626,13 +629,13 @@ class Member:
             and self._prefetching < CONCURRENT_PREFETCHES_MAX
         ):
             self._prefetching += 1
-            self._nursery.start_soon(self._prefetch_and_admit, request, reply)
+            self._nursery.start_soon(self._prefetch_pages_and_admit_command, request, reply)
         elif admission is None:
             self._admit_command(request, reply)
         else:
-            self._propose(request, reply, admission)
+            self._propose_command(request, reply, admission)
 
-    async def _prefetch_and_admit(self, request: Request, reply: Reply) -> None:
+    async def _prefetch_pages_and_admit_command(self, request: Request, reply: Reply) -> None:
         with translate_disk_errors():
             await prefetch_command(self.store.readers, request.body)
         self._prefetching -= 1
@@ -666,10 +669,12 @@ class Member:
             now = trio.current_time()
             level_max = self._reports.level_max if self._callers.is_operator(request.peer) else None
             is_cold = self.store.pages.has_recent_faults
-            self._admission = _AdmissionChecks(request.peer, ready_loop.clock.extrapolate(now), level_max, is_cold)
-            self._propose(request, self._slowdown.maybe_measure_reply_latency(reply, now), self._admission)
+            self._admission = _CommandAdmissionChecks(
+                request.peer, ready_loop.clock.extrapolate_state_time_ms(now), level_max, is_cold
+            )
+            self._propose_command(request, self._slowdown.maybe_measure_reply_latency(reply, now), self._admission)
 
-    def _propose(self, request: Request, reply: proposals.Reply, admission: _AdmissionChecks) -> None:
+    def _propose_command(self, request: Request, reply: proposals.Reply, admission: _CommandAdmissionChecks) -> None:
         if refusal := self._reserve.check_command(request.body):
             reply.error(refusal)
             return
@@ -684,12 +689,12 @@ class Member:
         )
 
     def _handle_read(self, request: Request, reply: Reply) -> None:
-        self._add_read(request.body, request, reply)
+        self._enqueue_read(request.body, request, reply)
 
     def _handle_read_index(self, request: Request, reply: Reply) -> None:
-        self._add_read(None, request, reply)
+        self._enqueue_read(None, request, reply)
 
-    def _add_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
+    def _enqueue_read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._callers.refuse_chunk_daemons(request)
         ready_loop = self.ready_loop
         check_query_size(query)
@@ -698,7 +703,7 @@ class Member:
         else:
             ready_loop.reads.add(query, reply, deadline=request.deadline)
 
-    async def _scrub_mirror(self, request: Request) -> bytes:
+    async def _scrub_metadata_mirror(self, request: Request) -> bytes:
         self._callers.require_operator(request)
         await self.mirror.scrub()
         return b""
@@ -709,7 +714,7 @@ class Member:
         refusal = (
             _ignore_not_leader_error(reports.growth_refusal)
             if self.ready_loop.is_leader
-            else reports.check_space(self._node.slot, own)
+            else reports.check_member_space(self._node.slot, own)
         )
         stall, sync = self._check_drive_stall(STALLED_SYNC_S), self.ready_loop.typical_sync_time
         refusal = stall or refusal
@@ -755,7 +760,7 @@ class Member:
                 database_bytes=self.store.tree_bytes,
                 map_bytes=self.store.map_bytes,
                 log_end=LogEnd(self.journal.incarnation, self.journal.last_term, self.journal.last_index),
-                forks=self._histories.forked_slots,
+                forks=self._histories.slots_with_forked_history,
                 is_set_back=self._histories.has_lost_entries,
                 copies=self.copier.progress(),
             )

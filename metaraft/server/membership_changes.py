@@ -48,14 +48,14 @@ class MembershipChanges:
         self._now = 0.0
 
     @property
-    def is_transferring(self) -> bool:
+    def is_transferring_leadership(self) -> bool:
         """Whether a leadership transfer is in progress. No entries are proposed during a transfer."""
         return self._transfer is not None
 
     @property
-    def has_requests(self) -> bool:
+    def has_pending_requests(self) -> bool:
         """Whether a request for a membership change or a leadership transfer is pending, in which case each Raft step
-        must call `change_to_propose` and `record_step_outcome`."""
+        must call `change_to_propose` and `record_raft_step_outcome`."""
         return self._pending is not None or self._transfer is not None
 
     @property
@@ -79,12 +79,12 @@ class MembershipChanges:
             )
 
     def _check_change(self, change: Change, now: float) -> TrilithError | None:
-        if self.is_transferring:
+        if self.is_transferring_leadership:
             return _change_in_progress_error(_describe_change(change), _TRANSFER_DESCRIPTION)
         return self._core.check_membership_change(change, now)
 
     def change_to_propose(self, now: float) -> Change | None:
-        """Return the membership change to propose in the next step, or None. Call `record_step_outcome` after that
+        """Return the membership change to propose in the next step, or None. Call `record_raft_step_outcome` after that
         step."""
         self._now = now
         pending = self._pending
@@ -101,12 +101,12 @@ class MembershipChanges:
             self._fail_pending_change(Unavailable("CostsQuorum", message))
         return None
 
-    def request_transfer(self, slot: int, reply: Reply, now: float) -> None:
+    def request_leadership_transfer(self, slot: int, reply: Reply, now: float) -> None:
         """Start transferring leadership to the member in `slot`, or refuse through `reply`. This member must be the
         leader."""
         error = (
             self._core.transfer_leadership(slot, now)
-            if not self.is_transferring
+            if not self.is_transferring_leadership
             else _change_in_progress_error(f"{_TRANSFER_DESCRIPTION} to member {slot}", _TRANSFER_DESCRIPTION)
         )
         if error is not None:
@@ -114,7 +114,9 @@ class MembershipChanges:
         else:
             self._transfer = reply
 
-    def record_step_outcome(self, due: Change | None, position: tuple[int, int] | None, status: CoreStatus) -> None:
+    def record_raft_step_outcome(
+        self, due: Change | None, position: tuple[int, int] | None, status: CoreStatus
+    ) -> None:
         """Record the outcome of a step, and answer the requests that it has decided.
 
         `position` is the (index, term) at which the `due` change was appended, or None if it was not appended.

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from cluster.config import Config, MemberConfig, parse_address
 from cluster.errors import UNDECODABLE, Refused, TrilithError
-from cluster.idle import is_asleep, is_idle, sleep_while_idle
+from cluster.idle import is_avoiding_drive_access, is_idle, sleep_while_idle
 from cluster.limits import LARGE_DATABASE_BYTES_MIN
 from cluster.local.hosts import moved_member_address, pending_address_change
 from cluster.log import get_logger
@@ -99,9 +99,9 @@ class MembershipSync:
             (moved_member_address(config, node) or node.dial or node.listen) if pending_address_change(config) else ""
         )
 
-    def check_retired(self, membership: Membership) -> MemberRetired | None:
+    def check_replaced_or_removed(self, membership: Membership) -> MemberRetired | None:
         """Return the error to exit with if `membership` has replaced or removed this member, otherwise None."""
-        if not membership.is_retired(self._node.slot, self._incarnation):
+        if not membership.is_replaced_or_removed(self._node.slot, self._incarnation):
             return None
         if (assigned := membership.assignments.get(self._node.slot)) is None:
             return MemberRemoved(f"{self._node.name} was removed from the cluster")
@@ -117,7 +117,7 @@ class MembershipSync:
         members = {member.slot: member for member in config.member}
         addresses = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
         for slot, introduction in self._introduced.items():
-            if slot in membership.assignments and membership.is_retired(slot, introduction.incarnation):
+            if slot in membership.assignments and membership.is_replaced_or_removed(slot, introduction.incarnation):
                 continue
             if introduction.index > membership.index or slot not in membership.assignments:
                 members.setdefault(slot, added_member_config(slot, introduction.address))
@@ -149,7 +149,7 @@ class MembershipSync:
                 )
             )
             for channel in self._channels.by_slot.values():
-                channel.post_nowait(Method.INTRODUCE, body)
+                channel.send_one_way_nowait(Method.INTRODUCE, body)
 
     async def run(self) -> None:
         """Keep checking, with a different member each time, that this member is still in the cluster. Runs until
@@ -164,7 +164,7 @@ class MembershipSync:
                 self._channels.close(slot)
             if self._store.level >= RESIZE_LEVEL:  # earlier releases do not understand the INTRODUCE message
                 self._announce_address()
-            found = self.check_retired(applied)
+            found = self.check_replaced_or_removed(applied)
             if found is None:
                 found = await self._ask_peer_if_replaced_or_removed()
             if found is not None:
@@ -181,7 +181,7 @@ class MembershipSync:
         channel = connected[self._calls % len(connected)]
         try:
             body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + MEMBERSHIP_POLL_S)
-            return self.check_retired(decode_members(body).applied)
+            return self.check_replaced_or_removed(decode_members(body).applied)
         except (TrilithError, *UNDECODABLE):  # the next poll tries another member
             return None
 
@@ -201,11 +201,11 @@ class MembershipSync:
                 in_force=status.membership,
                 committed=status.membership.index <= status.commit,
                 lacking=ready_loop.replication_lag(),
-                slow_sync_s=ready_loop.slow_sync_s,
+                slow_sync_s=ready_loop.longest_recent_sync_s,
                 is_idle=is_idle(),
                 is_large=self._store.pages.is_large and self._store.tree_bytes > LARGE_DATABASE_BYTES_MIN,
-                may_be_fork=self._histories.may_be_fork,
-                is_asleep=is_asleep(),
+                may_be_fork=self._histories.may_belong_to_forked_cluster,
+                is_asleep=is_avoiding_drive_access(),
             )
             reply.ok(encode(answer))
 

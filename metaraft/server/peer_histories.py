@@ -78,7 +78,7 @@ class PeerHistories:
         self._lost_entry = 0  # highest log index that this member had acknowledged but was found to lack
 
     @property
-    def forked_slots(self) -> tuple[int, ...]:
+    def slots_with_forked_history(self) -> tuple[int, ...]:
         """The slots of the members whose log history conflicted with this member's history at the last comparison."""
         return tuple(sorted(self._contradicted_at))
 
@@ -94,7 +94,7 @@ class PeerHistories:
         return self._lost_entry > 0
 
     @property
-    def may_be_fork(self) -> bool:
+    def may_belong_to_forked_cluster(self) -> bool:
         """Whether this member might belong to a fork (a copy of the cluster that has run on its own), so that others
         should not rely on its membership.
 
@@ -107,7 +107,7 @@ class PeerHistories:
     def has_matching_history(self, slot: int) -> bool:
         return slot in self._admitted
 
-    def may_send(self, slot: int, message: Message) -> bool:
+    def may_send_raft_message(self, slot: int, message: Message) -> bool:
         if slot not in self._admitted:
             return False
         match message:
@@ -120,7 +120,7 @@ class PeerHistories:
             case _:
                 return True
 
-    async def raise_if_fork(self, channels: Mapping[int, Channel]) -> None:
+    async def raise_if_in_forked_cluster(self, channels: Mapping[int, Channel]) -> None:
         """Check that this member's log history does not conflict with a majority of the members, and raise ForkDetected
         if it does.
 
@@ -129,7 +129,7 @@ class PeerHistories:
         """
         membership = self._status().membership
         if len(others := sorted(self._conflicting_slots() & membership.quorum_slots)) >= membership.majority:
-            verdict = encode(replace(self._own_history(), is_outvoted=True))
+            verdict = encode(replace(self._own_log_history(), is_outvoted=True))
             for channel in [channels[slot] for slot in others if slot in channels]:
                 with suppress(TrilithError):
                     await channel.call(Method.HISTORY, verdict, deadline=trio.current_time() + COMPARE_TIMEOUT_S)
@@ -165,17 +165,19 @@ class PeerHistories:
 
         Raises DiskFailed if the journal cannot be read.
         """
-        if theirs.is_outvoted or self._conflicts_with(theirs):
+        if theirs.is_outvoted or self._conflicts_with_history(theirs):
             self._record_comparison(slot, is_same=False)
-            return encode(self._own_history())
-        return encode(replace(self._own_history(), forks=tuple(one for one in self.forked_slots if one != slot)))
+            return encode(self._own_log_history())
+        return encode(
+            replace(self._own_log_history(), forks=tuple(one for one in self.slots_with_forked_history if one != slot))
+        )
 
     # ---- comparing
 
     async def _compare_with_peer(self, slot: int, channel: Channel) -> None:
         try:
             body = await channel.call(
-                Method.HISTORY, encode(self._own_history()), deadline=trio.current_time() + COMPARE_TIMEOUT_S
+                Method.HISTORY, encode(self._own_log_history()), deadline=trio.current_time() + COMPARE_TIMEOUT_S
             )
             theirs = decode_history(body)
         except (TrilithError, *UNDECODABLE) as error:
@@ -185,11 +187,11 @@ class PeerHistories:
         # Discards the response if the connection has closed since it arrived.
         await trio.lowlevel.checkpoint_if_cancelled()
         self._record_comparison(
-            slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with(theirs))
+            slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with_history(theirs))
         )
         self._set_peer_history_match(slot, is_same=is_same, history=theirs)
         # The peer's log starts after this member's log ends, so the peer may still be a fork.
-        if not is_same or self._journal.last_index < theirs.first_entry:
+        if not is_same or self._journal.last_index < theirs.first_described_log_index:
             return
         self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])
         is_voter = self._status().membership.is_voter(self._slot, self._journal.incarnation)
@@ -217,14 +219,14 @@ class PeerHistories:
         if has_changed:
             self._on_change(slot, is_same)
 
-    def _own_history(self) -> History:
+    def _own_log_history(self) -> History:
         journal, commit = self._journal, self._status().commit
         recent = range(commit, max(journal.first_index, commit - _EMPTY_ENTRIES_MAX), -1)
         newest = next((one for one in map(self._entry_fingerprint_at, recent) if one.digest), None)
         ends = [Landmark(at, journal.term_at(at) or 0) for at in (journal.first_index, commit) if at <= commit]
         committed = tuple(sorted([*self._store.landmarks, *ends, *filter(None, [newest])]))
         end = self._entry_fingerprint_at(journal.last_index)
-        return History(journal.incarnation, committed, end, self._store.acknowledged, self.forked_slots)
+        return History(journal.incarnation, committed, end, self._store.acknowledged, self.slots_with_forked_history)
 
     def _entry_fingerprint_at(self, index: int) -> Landmark:
         # An applied entry may be damaged, or may be compacted at this moment.
@@ -232,14 +234,14 @@ class PeerHistories:
             return fingerprint_log_entry(self._journal.entry(index))
         return Landmark(index, self._journal.term_at(index) or 0)
 
-    def _conflicts_with(self, theirs: History) -> bool:
+    def _conflicts_with_history(self, theirs: History) -> bool:
         term_at, commit = self._journal.term_at, self._status().commit
         logged = [Landmark(one.entry, term_at(one.entry) or 0) for one in theirs.committed if one.entry <= commit]
         shared = [one for one in (*theirs.committed, theirs.end) if one.digest and term_at(one.entry) == one.term]
         has_other_data = bool(shared) and histories_conflict(
             [last := max(shared), self._entry_fingerprint_at(last.entry)]
         )
-        return has_other_data or histories_conflict(self._own_history().committed, logged, theirs.committed)
+        return has_other_data or histories_conflict(self._own_log_history().committed, logged, theirs.committed)
 
     # ---- elections
 
@@ -249,7 +251,7 @@ class PeerHistories:
     def _needs_new_comparison(self) -> bool:
         """Return whether the histories must be compared again, because `_may_support_candidate` needs the peers'
         current state."""
-        starts = (one.first_entry for one in self._admitted.values() if one is not None)
+        starts = (one.first_described_log_index for one in self._admitted.values() if one is not None)
         return (
             self.has_lost_entries
             or bool(self._conflicting_slots())
@@ -262,9 +264,9 @@ class PeerHistories:
         if not self._conflicting_slots().issubset(theirs.forks):
             return False
         membership, known = self._status().membership, {slot: one for slot, one in self._admitted.items() if one}
-        if candidate == peer and self._journal.last_index < theirs.first_entry:
+        if candidate == peer and self._journal.last_index < theirs.first_described_log_index:
             voters = (one for slot, one in known.items() if membership.is_voter(slot, one.incarnation))
-            if 1 + sum(one.end.entry < theirs.first_entry for one in voters) >= membership.majority:
+            if 1 + sum(one.end.entry < theirs.first_described_log_index for one in voters) >= membership.majority:
                 return False
         ends = {slot: (one.end.term, one.end.entry) for slot, one in known.items()}
         ends[self._slot] = self._journal.last_term, self._journal.last_index

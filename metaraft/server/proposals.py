@@ -27,7 +27,7 @@ from metaraft.protocol.commands.backups import SetBackupSchedule
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, ResumeCluster
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.protocol.model import Inline
 from metaraft.storage.applier import ExecutedEntry
@@ -97,7 +97,7 @@ class ProposalQueue:
         return self._waiting_bytes
 
     @property
-    def waiting_count(self) -> int:
+    def waiting_command_count(self) -> int:
         """The number of commands that are waiting to be proposed."""
         return len(self._waiting)
 
@@ -140,7 +140,7 @@ class ProposalQueue:
     ) -> list[bytes]:
         """Remove the waiting commands from the queue, and return them as up to `entries_max` encoded batches.
 
-        Each batch becomes one log entry, and the first one carries the clock `reading`. Call `record_proposed`
+        Each batch becomes one log entry, and the first one carries the clock `reading`. Call `record_proposed_batches`
         afterwards.
         """
         assert not self._taken, "the previous batches were taken from the queue but never recorded as proposed"
@@ -177,7 +177,7 @@ class ProposalQueue:
                 reading = None
         return batches
 
-    def record_proposed(self, positions: Sequence[tuple[int, int] | None], leader: int | None) -> None:
+    def record_proposed_batches(self, positions: Sequence[tuple[int, int] | None], leader: int | None) -> None:
         """Record the (index, term) at which each batch from `take_batches` was appended to the log.
 
         None means that the batch was not appended because this member is not the leader, and its commands are refused.
@@ -217,7 +217,7 @@ class ProposalQueue:
         for reply, result in zip(flight.replies, done.results, strict=True):
             reply.ok(encode(CommitResponse(flight.batch.state_time_ms, msgspec.Raw(result))))
 
-    def refuse_waiting(self, error: TrilithError) -> None:
+    def refuse_waiting_commands(self, error: TrilithError) -> None:
         """Refuse all commands that are not in the log yet."""
         waiting = [reply for *_, reply in self._waiting]
         self._waiting.clear()
@@ -230,7 +230,7 @@ class ProposalQueue:
         Waiting commands are refused. Commands in entries above `commit`, the last index known to be committed, get an
         unknown outcome.
         """
-        self.refuse_waiting(not_leader_error(leader))
+        self.refuse_waiting_commands(not_leader_error(leader))
         for index in [index for index in self._in_flight if index > commit]:
             error = OutcomeUnknown(
                 "LeadershipLost", "the leader changed before the command was committed, so its outcome is unknown"
@@ -265,7 +265,7 @@ class ProposalQueue:
                 "UnknownVersion",
                 f"the command has version {envelope.version}, but the cluster is at feature level {level}",
             )
-        if (needed := required_level(envelope.command)) > envelope.version:
+        if (needed := required_feature_level(envelope.command)) > envelope.version:
             return Refused(
                 "BadCommand",
                 f"the command is marked as version {envelope.version}, but its content needs version {needed}",

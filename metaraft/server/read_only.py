@@ -30,7 +30,7 @@ from cluster.rpc.listening import serve_node
 from cluster.rpc.logs import serve_logs
 from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tasks import in_thread
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 from metaraft.backup.backup_stream import BackupServer
 from metaraft.journal.journal import Journal
 from metaraft.protocol.addresses import config_with_membership, dial_address, listen_address
@@ -48,7 +48,7 @@ from metaraft.server.registry_copy import send_host_keys
 from metaraft.server.state_clock import StateClock
 from metaraft.snapshot.install import MARKER_FILE
 from metaraft.storage.applier import SLICE_BYTES_MAX, translate_disk_errors
-from metaraft.storage.inspect import check_cluster
+from metaraft.storage.inspect import check_database_cluster_id
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
 from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.quarantine import raise_if_quarantined
@@ -58,7 +58,7 @@ STATUS_POLL_S = 1.0
 """How often the other members' status is requested while no read arrives. This is also the timeout of each request."""
 
 
-def find_readable_index(
+def find_readable_log_index(
     own: MemberStatus, others: Iterable[MemberStatus], membership: Membership, term_at: Callable[[int], int | None]
 ) -> int | None:
     """Return the log index at which this read-only member may answer reads, or None if it must not answer any."""
@@ -110,7 +110,7 @@ class ReadOnlyMember:
         self._since_ms = _wall_ms()
         self._leader: int | None = None
         self._term = 0
-        self._drive, self._free_bytes = volume_of(folder).drive, DriveSpace.measure(folder).free
+        self._drive, self._free_bytes = volume_of_folder(folder).drive, DriveSpace.measure(folder).free
         raise_if_quarantined(store)
         with ExitStack() as opened:
             opened.callback(
@@ -124,7 +124,7 @@ class ReadOnlyMember:
             with translate_lmdb_errors(store):
                 env = opened.enter_context(closing(open_file_read_only(store / DATA_FILE, readahead=False)))
                 self._rows = InMemoryPreview(Tree(env), store, config.limits, initial_membership(config))
-                check_cluster(self._rows.rows, store, config.cluster_id)
+                check_database_cluster_id(self._rows.rows, store, config.cluster_id)
             applied, self._committed_membership = self._rows.applied, self._rows.membership
             self._journal_matches_database = journal.first_index - 1 <= applied <= journal.last_index
             # If the install marker exists, a mismatch of journal and database only means that a snapshot is half
@@ -155,7 +155,7 @@ class ReadOnlyMember:
             },
             inline={
                 Method.STATUS: lambda _request, reply: reply.ok(encode(self._build_status())),
-                Method.MEMBERS: self._handle_members,
+                Method.MEMBERS: self._handle_membership_request,
                 Method.READ: lambda request, reply: self._handle_read(request.body, request, reply),
                 Method.INDEX: partial(self._handle_read, None),
                 Method.READ_AT: lambda _request, reply: reply.ok(b""),
@@ -188,7 +188,7 @@ class ReadOnlyMember:
         others = await self._fetch_peer_statuses()
         term_at = self._journal.term_at
         index = (
-            find_readable_index(self._build_status(), others, self.membership, term_at)
+            find_readable_log_index(self._build_status(), others, self.membership, term_at)
             if self._journal_matches_database
             else None
         )
@@ -203,8 +203,8 @@ class ReadOnlyMember:
             if not self._is_acting_leader:
                 self._leader = self._node.slot
                 self._clock.start_leading(rows.machine.state_time_ms, trio.current_time(), _wall_ms())
-            reads.confirm_round(0, rows.applied)
-            while reads.serve_confirmed(rows.applied, trio.current_time(), self._state_time_ms(), rows.run_query):
+            reads.confirm_read_index_round(0, rows.applied)
+            while reads.serve_confirmed_reads(rows.applied, trio.current_time(), self._state_time_ms(), rows.run_query):
                 await trio.lowlevel.checkpoint()
 
     async def _fetch_peer_statuses(self) -> list[MemberStatus]:
@@ -222,7 +222,7 @@ class ReadOnlyMember:
         return found
 
     def _state_time_ms(self) -> int:
-        return self._clock.stamp(trio.current_time(), _wall_ms()) if self._is_acting_leader else 0
+        return self._clock.advance_state_time_ms(trio.current_time(), _wall_ms()) if self._is_acting_leader else 0
 
     # ---- requests
 
@@ -238,7 +238,7 @@ class ReadOnlyMember:
         self._callers.refuse_chunk_daemons(request)
         reply.error(self.refusal if self._is_acting_leader else not_leader_error(self._leader))
 
-    def _handle_members(self, _request: Request, reply: Reply) -> None:
+    def _handle_membership_request(self, _request: Request, reply: Reply) -> None:
         applied, in_force = self._committed_membership, self.membership
         slot, incarnation = self._node.slot, self._journal.incarnation
         rests = is_idle() and not self._channels.by_slot

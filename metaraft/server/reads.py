@@ -61,7 +61,7 @@ class ReadQueue:
         self._held: list[PendingRead] = []
         self._held_index = 0
         self.held_until = math.inf
-        """The time by which `serve_confirmed` must be called again, to answer the watches that are waiting for a
+        """The time by which `serve_confirmed_reads` must be called again, to answer the watches that are waiting for a
         change."""
         self.cold: list[PendingRead] = []
         """The confirmed reads whose queries need uncached pages, and so must run in a thread. The caller removes them
@@ -69,7 +69,7 @@ class ReadQueue:
         self._pending = 0
 
     @property
-    def has_waiting(self) -> bool:
+    def has_waiting_reads(self) -> bool:
         return bool(self._waiting)
 
     @property
@@ -94,7 +94,7 @@ class ReadQueue:
         self._rounds.setdefault(round_id, []).extend(self._waiting)
         self._waiting = []
 
-    def confirm_round(self, round_id: int, index: int) -> None:
+    def confirm_read_index_round(self, round_id: int, index: int) -> None:
         """Record that a majority has confirmed a ReadIndex round. Its reads may see the state at `index` or any later
         state."""
         for read in self._rounds.pop(round_id, ()):
@@ -107,7 +107,7 @@ class ReadQueue:
             self._fail_read(read, not_leader_error(leader))
         self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
 
-    def serve_confirmed(
+    def serve_confirmed_reads(
         self,
         applied: int,
         now: float,

@@ -48,7 +48,7 @@ from metaraft.storage.database import Store
 from metaraft.storage.drive_thread import DriveThread
 from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.preview import InMemoryPreview
-from metaraft.storage.sync_watch import SyncWatch
+from metaraft.storage.sync_watch import SlowSyncMonitor
 
 IDLE_MARK_DELAY_S = 0.04
 """The time without writes after which the journal gets a MARK record, which proves that its last batch was synced. The
@@ -149,7 +149,7 @@ class ReadyLoop:
         """
         self._flush_responses = flush_responses
         self._is_stepping = False  # True while `step_nowait` is running
-        self._watch = SyncWatch(timings.heartbeat_s, self._on_slow_sync)
+        self._watch = SlowSyncMonitor(timings.heartbeat_s, self._on_slow_sync)
         self._is_sending = is_sending
         self._slow_sync_s, self._slow_sync_until = 0.0, -inf
         self._logic = MemberLogic(
@@ -167,14 +167,14 @@ class ReadyLoop:
         self.applier = Applier(
             journal,
             database,
-            on_executed=self._on_executed,
-            on_applied=self._on_applied,
+            on_executed=self._on_entries_executed,
+            on_applied=self._on_entries_applied,
             has_space=lambda: not self.commits.is_space_low and not database.preallocated.needs_next_piece,
             is_awaited=self._logic.has_waiters_up_to,
             watched=partial(self._watch.call, stops_steps=False),
             may_block=self._may_sync_on_event_loop,
             is_alone=lambda: self._is_only_voter,
-            on_full=self._on_database_stuck,
+            on_full=self._on_database_commit_stuck,
             proposed=self.commits.batch_at,
             readers=database.readers,
         )
@@ -225,21 +225,21 @@ class ReadyLoop:
     def typical_sync_time(self) -> TypicalSyncTimes:
         """The typical sync time of this member's disk: that of the journal or that of the database, whichever is
         longer."""
-        return max(self._latency.times.typical(), self.applier.latency.times.typical())
+        return max(self._latency.times.typical_durations(), self.applier.latency.times.typical_durations())
 
     @property
-    def slow_sync_s(self) -> float:
+    def longest_recent_sync_s(self) -> float:
         """The duration of the longest recent disk sync on any member, or 0 if no sync was slow."""
         return self._slow_sync_s if time.monotonic() < self._slow_sync_until else 0.0
 
     @property
-    def stalled_s(self) -> float:
+    def drive_stall_duration_s(self) -> float:
         """How long this member's current write has been waiting for the drive, or 0 if no write is slow."""
         return self._watch.longest_wait_s()
 
     def _remember_slow_sync(self, waited_s: float) -> None:
-        if self.slow_sync_s / 2 <= waited_s <= HUNG_SYNC_S:
-            self._slow_sync_s = max(self.slow_sync_s, waited_s)
+        if self.longest_recent_sync_s / 2 <= waited_s <= HUNG_SYNC_S:
+            self._slow_sync_s = max(self.longest_recent_sync_s, waited_s)
             self._slow_sync_until = time.monotonic() + SLOW_SYNC_MEMORY_S
 
     def _on_slow_sync(self, waited_s: float, stops_steps: bool) -> None:
@@ -251,7 +251,7 @@ class ReadyLoop:
         if trio.lowlevel.in_trio_run():
             self._confirm_reads_as_sole_voter()
             if self._watch.longest_wait_s(stops_steps=False) >= PREVIEW_AFTER_S:
-                self._on_database_stuck()
+                self._on_database_commit_stuck()
 
     def _confirm_reads_as_sole_voter(self) -> None:
         """Confirm the waiting reads without a Raft step, if this member is the only voter and is waiting for a sync.
@@ -261,14 +261,14 @@ class ReadyLoop:
         if self._is_only_voter and self._watch.longest_wait_s(stops_steps=True) and self.status.may_read:
             index = self.status.commit
             self.applier.advance_commit_index(index)
-            if self.reads.has_waiting:
+            if self.reads.has_waiting_reads:
                 self.reads.assign_to_read_index_round(_SOLE_VOTER_ROUND)
-                self.reads.confirm_round(_SOLE_VOTER_ROUND, index)
-                self.applier.apply_without_delay(index)
+                self.reads.confirm_read_index_round(_SOLE_VOTER_ROUND, index)
+                self.applier.apply_entries_without_delay(index)
                 self.applier.record_pending_read(index)
                 self._wake_reads.wake()
 
-    def _on_database_stuck(self) -> None:
+    def _on_database_commit_stuck(self) -> None:
         self._is_database_stuck = True
         self._wake_reads.wake()
 
@@ -277,7 +277,9 @@ class ReadyLoop:
 
         The journal and the database share a drive, so neither syncs there right after either of them has stalled.
         """
-        return not (self._latency.has_stalled or self.applier.latency.has_stalled or self._is_sending())
+        return not (
+            self._latency.has_last_sync_stalled or self.applier.latency.has_last_sync_stalled or self._is_sending()
+        )
 
     def _sync_journal(self) -> None:
         self._watch.call(partial(self._latency.call_and_measure, self._journal.sync))
@@ -299,7 +301,7 @@ class ReadyLoop:
             if type(message) is AppendEntries and message.term > max(self._heard_term, self.status.term):
                 if self.status.membership.is_assigned(slot, incarnation):
                     self._heard_term = message.term
-                    self.commits.refuse_waiting(not_leader_error(slot))
+                    self.commits.refuse_waiting_commands(not_leader_error(slot))
                     self.reads.handle_leadership_lost(slot)
             elif waited_s > HUNG_SYNC_S:
                 return  # drops the message, because the drive may hang for days and the inbox would grow
@@ -321,17 +323,17 @@ class ReadyLoop:
 
         Never raises. Must not be called from within a step, for example by `send`.
         """
-        if not (self._is_inbox_urgent or self._logic.can_propose or self.reads.has_waiting):
+        if not (self._is_inbox_urgent or self._logic.can_propose_commands or self.reads.has_waiting_reads):
             return
         self._is_stepping = True
         try:
-            while self._wake.is_waiting and self._has_space(self._journal_bytes_needed(self._inbox)):
+            while self._wake.is_waiting and self._has_journal_space(self._journal_bytes_needed(self._inbox)):
                 inbox, self._inbox, self._is_inbox_urgent = self._inbox, [], False
                 ready = self._begin_step(inbox)
                 if not self._finish_step_nowait(ready):
                     self._unfinished = ready
                     break
-                if not self._logic.can_propose:
+                if not self._logic.can_propose_commands:
                     self._wake.wake_no_later_than(self._next_wakeup())
                     return
                 # Sends responses now, because the next Raft step will block on its journal sync.
@@ -367,7 +369,7 @@ class ReadyLoop:
         """Transfer leadership to the member in `slot`. The request is refused through `reply` unless this member is the
         leader."""
         if self.is_leader:
-            self._logic.changes.request_transfer(slot, reply, trio.current_time())
+            self._logic.changes.request_leadership_transfer(slot, reply, trio.current_time())
             self._wake.wake()
         else:
             reply.error(not_leader_error(self.status.leader))
@@ -383,7 +385,7 @@ class ReadyLoop:
             )
             self._wake.wake()
 
-    def lacks_space(self) -> bool:
+    def still_lacks_journal_space(self) -> bool:
         """Retry the last preallocation that failed, and return whether the space is still lacking. Blocks."""
         if self._unmet_bytes and self._preallocate(self._unmet_bytes):
             self._unmet_bytes = 0
@@ -453,7 +455,9 @@ class ReadyLoop:
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
         """Run the part of a step that comes before the journal sync, which includes sending the leader's appends."""
         before = self._logic.status
-        self._core.set_idle(is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL)
+        self._core.set_leader_idle_mode(
+            is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL
+        )
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._publish_status()
         self._handle_step_result(before, ready)
@@ -464,7 +468,7 @@ class ReadyLoop:
     async def _finish_step(self, ready: Ready) -> None:
         if self._thread.is_busy or not self._finish_step_nowait(ready):
             await (self._thread.wait() if self._thread.is_busy else in_thread(self._sync_journal))
-            self._after_sync(ready)
+            self._after_journal_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
         """Finish a step without awaiting. Return False if it needs a sync that is too slow to run on the event loop."""
@@ -476,10 +480,10 @@ class ReadyLoop:
                 self._sync_journal()
             elif not self._thread.call_with_short_wait(self._sync_journal):
                 return False
-        self._after_sync(ready)
+        self._after_journal_sync(ready)
         return True
 
-    def _after_sync(self, ready: Ready) -> None:
+    def _after_journal_sync(self, ready: Ready) -> None:
         assert not (ready.sync and self._journal.dirty), (
             "votes and responses must not be sent before the journal is synced"
         )
@@ -499,7 +503,7 @@ class ReadyLoop:
 
         If there is too little space for everything, the waiting commands are refused.
         """
-        while not self._has_space(need := self._journal_bytes_needed(inbox)):
+        while not self._has_journal_space(need := self._journal_bytes_needed(inbox)):
             if not await in_thread(self._watch.call, partial(self._preallocate, need)):
                 break
             # The preallocation succeeded. Check again, because more commands may have arrived meanwhile.
@@ -507,7 +511,7 @@ class ReadyLoop:
             return inbox
         self._unmet_bytes = need
         refusal = not_leader_error(None) if self._is_dispensable else disk_full_error("the metadata leader")
-        self.commits.refuse_waiting(refusal)
+        self.commits.refuse_waiting_commands(refusal)
         return filter_messages_that_fit(inbox, self._journal.preallocated, self._database.preallocated)
 
     def _journal_bytes_needed(self, inbox: list[tuple[int, str, Message]]) -> int:
@@ -517,7 +521,7 @@ class ReadyLoop:
             need += min(waiting_bytes, ENTRIES_IN_FLIGHT_MAX * self._limits.entry_bytes_max)
         return need
 
-    def _has_space(self, need: int) -> bool:
+    def _has_journal_space(self, need: int) -> bool:
         if need == 0:
             return True
         journal = self._journal.preallocated
@@ -528,7 +532,7 @@ class ReadyLoop:
     def _preallocate(self, need: int) -> bool:
         self._journal.preallocate(need + self._journal.preallocated.reserved_bytes)
         self._database.preallocate()
-        return self._has_space(need)
+        return self._has_journal_space(need)
 
     def _handle_step_result(self, before: CoreStatus, ready: Ready) -> None:
         """React to the status changes and confirmed reads of a step. This runs before anything is awaited."""
@@ -545,7 +549,7 @@ class ReadyLoop:
             record_activity()
             self._is_only_voter = status.membership.majority == 1
             self._on_membership(status.membership)
-        self.applier.apply_without_delay(self._logic.awaited_index)
+        self.applier.apply_entries_without_delay(self._logic.awaited_index)
         if ready.reads_confirmed:
             self.applier.record_pending_read(ready.reads_confirmed[-1].index)
             if ready.sync:
@@ -567,14 +571,14 @@ class ReadyLoop:
     def _publish_status(self) -> None:
         self._publish_to(self._logic.status, self.applier.applied, self._logic.unapplied.keys)
 
-    def _on_executed(self, done: Iterable[ExecutedEntry]) -> None:
+    def _on_entries_executed(self, done: Iterable[ExecutedEntry]) -> None:
         self._logic.handle_executed_entries(done)
         if not self.commits.pending:
             self._answered.set()
-        if not self._is_stepping and self._logic.can_propose:
+        if not self._is_stepping and self._logic.can_propose_commands:
             self._wake.wake()
 
-    def _on_applied(self) -> None:
+    def _on_entries_applied(self) -> None:
         if self._preview is not None:
             self._preview.close()
         self._preview, self._is_database_stuck = None, False
@@ -582,7 +586,7 @@ class ReadyLoop:
             self._changes = self._database.changes
             record_drive_use()
             record_activity()
-        self._logic.unapplied.record_applied(self.applier.applied)
+        self._logic.unapplied.record_applied_index(self.applier.applied)
         self._publish_status()
         self._answer_ready_reads()
 
@@ -592,15 +596,17 @@ class ReadyLoop:
         self._wake_reads.wake_no_later_than(self.reads.held_until)
 
     def _answer_reads_from_memory_overlay(self) -> bool:
-        preview = self._preview = self._preview or self._database.open_preview()
+        preview = self._preview = self._preview or self._database.open_in_memory_preview()
         if preview.applied < (commit := self.applier.commit):
             preview.apply(self._journal.entries(preview.applied + 1, commit + 1, SLICE_BYTES_MAX))
             return True
-        return self.reads.serve_confirmed(preview.applied, trio.current_time(), self.state_time_ms(), preview.run_query)
+        return self.reads.serve_confirmed_reads(
+            preview.applied, trio.current_time(), self.state_time_ms(), preview.run_query
+        )
 
     def _answer_reads_for_time_slice(self) -> bool:
         is_stuck = self._is_database_stuck and self.reads.has_confirmed_reads
-        if is_stuck and self._journal.estimate_bytes_after(self.applier.applied) <= PREVIEW_BYTES_MAX:
+        if is_stuck and self._journal.estimate_bytes_after_index(self.applier.applied) <= PREVIEW_BYTES_MAX:
             # Run under the monitor for slow syncs, because this call may block on uncached pages.
             return self._watch.call(self._answer_reads_from_memory_overlay)
         reads, applied = self.reads, self.applier.applied

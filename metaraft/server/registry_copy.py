@@ -4,10 +4,10 @@ from cluster.config import Config
 from cluster.identity import NodeIdentity
 from cluster.idle import sleep_while_idle
 from cluster.node_keys.host_keys import report_host_keys
-from cluster.node_keys.peer_check import CHECK_S, peer_check_of
+from cluster.node_keys.peer_check import CHECK_S, peer_check_for_node
 from cluster.rpc.server import Request
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.rows.node_keys import read_registry
+from metaraft.rows.node_keys import read_node_key_registry
 from metaraft.storage.applier import translate_disk_errors
 from metaraft.storage.database import Store
 
@@ -17,10 +17,10 @@ async def sync_key_registry_to_host(store: Store, me: NodeIdentity) -> None:
 
     Returns immediately if the member has no certificate. Raises DiskFailed if the database cannot be read.
     """
-    check = peer_check_of(me)
+    check = peer_check_for_node(me)
     while check is not None:
         with translate_disk_errors():
-            registry = await store.read(read_registry)
+            registry = await store.read(read_node_key_registry)
         await check.adopt_registry(registry)
         await sleep_while_idle(CHECK_S)
 

@@ -34,7 +34,7 @@ class _TimedReply(msgspec.Struct, frozen=True):
         self.reply.error(error)
 
 
-class CopyThrottle:
+class DatabaseCopyThrottle:
     """The throttle for database copies, which are made to take `factor` times as long as they would at full speed.
 
     The leader computes the factor from commit latency. A follower gets it from the leader's `LeaderUpdate`.

@@ -60,7 +60,7 @@ class StateClock:
         self._known = False
         self._read_ms: int | None = None  # monotonic time up to which log entries may already account for elapsed time
 
-    def follow_leader(self, state_time_ms: int, now: float) -> None:
+    def adopt_leader_time(self, state_time_ms: int, now: float) -> None:
         """Set this follower's cluster clock (state time) to the leader's value, even if that moves it backwards."""
         self._set_state_time(state_time_ms * 1000, now)
 
@@ -70,9 +70,9 @@ class StateClock:
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
         self._set_state_time(max(at_us, floor_ms * 1000), now)
         if self._read_ms is None:
-            self.record_leader_entries(now)
+            self.record_leader_entries_arrival(now)
 
-    def record_leader_entries(self, now: float) -> None:
+    def record_leader_entries_arrival(self, now: float) -> None:
         """Record that entries from another leader have arrived. Their clock readings cannot cover any time after
         `now`."""
         self._read_ms = round(self._monotonic_with_suspension(now) * 1000)
@@ -86,7 +86,7 @@ class StateClock:
             self._ask_kernel_at = math.inf if ends_pause else now + _SYNC_CHECK_INTERVAL_S
         return ClockReading(wall_ms, 0 if before_ms is None else max(0, self._read_ms - before_ms), ends_pause)
 
-    def stamp(self, now: float, wall_ms: int) -> int:
+    def advance_state_time_ms(self, now: float, wall_ms: int) -> int:
         """Advance the leader's cluster clock (state time) to now and return it, in milliseconds. The result never
         decreases."""
         before, self._now = self._now, self._monotonic_with_suspension(now)
@@ -96,12 +96,12 @@ class StateClock:
         self._at_us, self._known = at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), True
         return self._at_us // 1000
 
-    def extrapolate(self, now: float) -> int:
-        """Return the last result of `stamp` plus the time elapsed since, which is how clients compute the cluster clock
-        (state time). Cheaper than `stamp`."""
+    def extrapolate_state_time_ms(self, now: float) -> int:
+        """Return the last result of `advance_state_time_ms` plus the time elapsed since, which is how clients compute
+        the cluster clock (state time). Cheaper than `advance_state_time_ms`."""
         return self._at_us // 1000 + int((now + self._slept - self._now) * 1000)
 
-    def estimate(self, now: float) -> int:
+    def estimate_state_time_ms(self, now: float) -> int:
         """Return a follower's estimate of the cluster clock (state time) in milliseconds, or 0 before the first message
         from a leader."""
         return (self._at_us + self._elapsed_us(now)) // 1000 if self._known else 0

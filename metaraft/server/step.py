@@ -104,48 +104,50 @@ class MemberLogic:
         return self.status.state == "leader"
 
     @property
-    def can_propose(self) -> bool:
+    def can_propose_commands(self) -> bool:
         """Whether commands are waiting and the next step would propose some of them."""
-        if not (waiting := self.commits.waiting_count):
+        if not (waiting := self.commits.waiting_command_count):
             return False
         in_flight = self.commits.entries_in_flight
         enough = waiting >= (self._second_batch_min if in_flight else 1)
-        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.is_transferring
+        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.is_transferring_leadership
 
     def state_time_ms(self, now: float, wall_ms: int) -> int:
-        return self.clock.stamp(now, wall_ms) if self.is_leader else self.clock.estimate(now)
+        return (
+            self.clock.advance_state_time_ms(now, wall_ms) if self.is_leader else self.clock.estimate_state_time_ms(now)
+        )
 
     def step(self, inbox: Sequence[tuple[int, str, Message]], now: float, wall_ms: int) -> Ready:
         """Step the Raft core with the received messages and the waiting commands and reads, and act on the result."""
-        proposals = self._take_proposals(now, wall_ms) if self.can_propose else ()
-        reads, is_changing = self.reads.has_waiting, self.changes.has_requests
+        proposals = self._take_proposals(now, wall_ms) if self.can_propose_commands else ()
+        reads, is_changing = self.reads.has_waiting_reads, self.changes.has_pending_requests
         change = self.changes.change_to_propose(now) if is_changing else None
         ready = self._core.step(inbox=inbox, proposals=proposals, reads=reads, now=now, change=change)
         before, self.status = self.status, ready.status
         for _, _, message in inbox if ready.sync else ():
             if type(message) is AppendEntries and message.entries:
-                self.clock.record_leader_entries(now)
+                self.clock.record_leader_entries_arrival(now)
         if before.term != self.status.term or before.state != self.status.state:
             self._handle_role_change(before, now, wall_ms)
         if proposals:
-            self.commits.record_proposed(ready.proposed, self.status.leader)
+            self.commits.record_proposed_batches(ready.proposed, self.status.leader)
             for position in ready.proposed:
                 if position is not None:
                     batch = self.commits.batch_at(*position)
                     assert batch is not None, "a batch that was just proposed must be in flight"
-                    self.unapplied.record_proposed(position[0], batch)
-                    self._mark_index_awaited(position[0])
+                    self.unapplied.record_proposed_batch(position[0], batch)
+                    self._mark_log_index_awaited(position[0])
         if is_changing:
-            self.changes.record_step_outcome(change, ready.changed, self.status)
+            self.changes.record_raft_step_outcome(change, ready.changed, self.status)
             if ready.changed is not None:
-                self._mark_index_awaited(ready.changed[0])
+                self._mark_log_index_awaited(ready.changed[0])
         if ready.read_round is not None:
             self.reads.assign_to_read_index_round(ready.read_round)
-        elif reads and self.reads.has_waiting:
+        elif reads and self.reads.has_waiting_reads:
             self.reads.handle_leadership_lost(self.status.leader)
         for confirmed in ready.reads_confirmed:
-            self.reads.confirm_round(confirmed.round, confirmed.index)
-            self._mark_index_awaited(confirmed.index)
+            self.reads.confirm_read_index_round(confirmed.round, confirmed.index)
+            self._mark_log_index_awaited(confirmed.index)
         return ready
 
     def commit_as_sole_voter(self) -> None:
@@ -160,7 +162,7 @@ class MemberLogic:
         self._core.pause_replication(reports.paused_slots)
         if not self.is_leader or (slot := reports.choose_next_leader(self._core.replication_lag(now), now)) is None:
             return False
-        self.changes.request_transfer(slot, DiscardedReply(), now)
+        self.changes.request_leadership_transfer(slot, DiscardedReply(), now)
         return True
 
     def has_waiters_up_to(self, index: int) -> bool:
@@ -179,17 +181,17 @@ class MemberLogic:
         ready."""
         if not self.reads.has_confirmed_reads:
             return False
-        return self.reads.serve_confirmed(
+        return self.reads.serve_confirmed_reads(
             applied, now, self.state_time_ms(now, wall_ms), self._database.run_query_nowait, slice_s
         )
 
     def _take_proposals(self, now: float, wall_ms: int) -> list[bytes]:
         entries_max = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
         return self.commits.take_batches(
-            self.clock.stamp(now, wall_ms), now, entries_max, self.clock.take_reading(now, wall_ms)
+            self.clock.advance_state_time_ms(now, wall_ms), now, entries_max, self.clock.take_reading(now, wall_ms)
         )
 
-    def _mark_index_awaited(self, index: int) -> None:
+    def _mark_log_index_awaited(self, index: int) -> None:
         self.awaited_index = max(self.awaited_index, index)
 
     def _handle_role_change(self, before: CoreStatus, now: float, wall_ms: int) -> None:

@@ -19,7 +19,7 @@ from cluster.identity import NodeIdentity, load_identity
 from cluster.idle import run_idle_tracker
 from cluster.limits import KIB
 from cluster.log import get_logger
-from cluster.process import notify_ready
+from cluster.process import notify_supervisor_ready
 from cluster.tasks import in_thread, leaf_exceptions
 from metaraft.journal.segments import ALLOCATE_BYTES, SUFFIX, TEMPORARY_SUFFIX
 from metaraft.server.read_only import ReadOnlyMember
@@ -71,7 +71,7 @@ async def run_read_only_member(node: MemberConfig, config: Config, cause: OSErro
             async with trio.open_nursery() as serving:
                 listening = await serving.start(member.run)
                 _log.error("read_only", listen=str(listening), reason=member.refusal.message, error=str(cause))
-                notify_ready()
+                notify_supervisor_ready()
                 serving.start_soon(run_idle_tracker, config)
                 needed_bytes = 2 * ALLOCATE_BYTES if cause.errno in DISK_FULL_ERRNOS else 0
                 await trio.sleep(TRIAL_WRITE_INTERVAL_S)

@@ -43,7 +43,7 @@ class RowBatch(msgspec.Struct, frozen=True, array_like=True):
     is_last: bool
 
 
-class BatchReader:
+class RowBatchReader:
     """Reads a database for one copy, in batches of about `batch_bytes` each."""
 
     def __init__(self, name: object, batch_bytes: int) -> None:
@@ -97,7 +97,7 @@ class BatchReader:
         return rows
 
 
-def write_batches(file: Path, batches: Sequence[RowBatch]) -> int:
+def write_row_batches_to_file(file: Path, batches: Sequence[RowBatch]) -> int:
     """Write batches to a database file, and return its size. The file must have been empty before the first batch.
 
     After the last batch, the file is a complete, synced database. Raises Corrupt if the rows are out of order, and
@@ -108,7 +108,7 @@ def write_batches(file: Path, batches: Sequence[RowBatch]) -> int:
         if changed and size > cacheable_database_bytes():
             tree = Tree(env)
             with env.begin() as txn:
-                PrefetchingReader(tree, txn).prefetch_keys(changed)
+                PrefetchingReader(tree, txn).prefetch_leaves_of_keys(changed)
         with env.begin(write=True) as txn:
             for batch in batches:
                 _write_batch(txn, batch)

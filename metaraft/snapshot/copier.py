@@ -24,10 +24,10 @@ from typing import Literal
 import msgspec
 import trio
 
-from cluster.errors import Unavailable, from_wire
+from cluster.errors import Unavailable, error_from_wire
 from cluster.limits import KIB, MIB, Limits
 from cluster.memory import memory_budget
-from cluster.tasks import cancel_after, in_thread, open_unwrapping_nursery
+from cluster.tasks import cancel_after_unfrozen_time, in_thread, open_unwrapping_nursery
 from metaraft.protocol.messages import CopyProgress, CopyPurpose
 from metaraft.rows.tree import Tree
 from metaraft.snapshot import copy_steps
@@ -122,7 +122,7 @@ class DatabaseCopy:
 
         Raises OSError if the write fails, and Unavailable (DriveHangs) if a step times out.
         """
-        batch_bytes = memory_budget.scaled_bytes(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
+        batch_bytes = memory_budget.bytes_for_budget_share(1 / 8, SYNC_BYTES, min(SYNC_BYTES, 512 * KIB))
         async with self._start_worker(str(file), batch_bytes, hang_s) as (run, spool):
             last, digest = await self._copy_all_batches(run, spool, batch_bytes, None), ""
             while hashes and not digest:
@@ -136,7 +136,7 @@ class DatabaseCopy:
         async with self._start_worker("", batch_bytes, math.inf) as (run, spool):
             await self._copy_all_batches(run, spool, batch_bytes, take)
 
-    def begin_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
+    def begin_progress_step(self, step: Literal["check", "send"], total: int) -> Callable[[int], None]:
         """Start the progress display for a new step, and return a thread-safe function that reports additional bytes as
         done."""
         self.step, self.fraction_done = step, 0.0
@@ -175,7 +175,7 @@ class DatabaseCopy:
     ) -> AsyncIterator[tuple[_RunRequest, ChangedKeySpool]]:
         store = self._copier.store
         job = CopyJob(str(store.directory), file, batch_bytes)
-        with store.open_for_copy() as (tree, spool):
+        with store.open_tree_for_copying() as (tree, spool):
             is_small = store.tree_bytes <= THREAD_BYTES_MAX and hang_s == math.inf
             async with (
                 _start_thread_worker(job, tree)
@@ -214,13 +214,13 @@ async def _start_child_worker(job: CopyJob, table: int | None, hang_s: float) ->
         result: Result | Failed | None = None
         async with open_unwrapping_nursery() as nursery:
             if hang_s < math.inf:
-                nursery.start_soon(cancel_after, nursery.cancel_scope, hang_s)
-            result = await _call_child(stream, request)
+                nursery.start_soon(cancel_after_unfrozen_time, nursery.cancel_scope, hang_s)
+            result = await _send_request_to_child(stream, request)
             nursery.cancel_scope.cancel()
         if result is None:
             raise Unavailable("DriveHangs", f"the drive of {job.file} hangs: it did not respond in time")
         if isinstance(result, Failed):
-            raise from_wire(result.error) if result.error else OSError(result.errno, result.text)
+            raise error_from_wire(result.error) if result.error else OSError(result.errno, result.text)
         return result
 
     ours, theirs = socket.socketpair()
@@ -244,7 +244,7 @@ async def _start_child_worker(job: CopyJob, table: int | None, hang_s: float) ->
             await child.wait()
 
 
-async def _call_child(stream: trio.SocketStream, request: Request) -> Result | Failed:
+async def _send_request_to_child(stream: trio.SocketStream, request: Request) -> Result | Failed:
     async def receive(size: int) -> bytearray:
         received = bytearray()
         while len(received) < size:

@@ -25,7 +25,7 @@ from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, translate_lmdb_errors
 from metaraft.rows.lock_table import folder_with_lock_table
 from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.tree import Tree
-from metaraft.snapshot.batches import BatchReader, write_batches
+from metaraft.snapshot.batches import RowBatchReader, write_row_batches_to_file
 from metaraft.storage.inspect import DatabaseIdentity
 from metaraft.storage.spool import decode_keys
 
@@ -106,7 +106,7 @@ class CopyWorker:
     def __init__(self, job: CopyJob, tree: Tree) -> None:
         self.tree = tree
         self._job = job
-        self._reader = BatchReader(job.directory, job.batch_bytes)
+        self._reader = RowBatchReader(job.directory, job.batch_bytes)
         self._begun: tuple[lmdb.Transaction[bytes], PrefetchingReader] | None = None
         self._hasher = blake3()
         self._hashed = 0
@@ -148,7 +148,7 @@ class CopyWorker:
             reader.row_bytes,
             bool(reader.changed),
             b"" if file else encode(batch),
-            write_batches(Path(file), [batch]) if file else 0,
+            write_row_batches_to_file(Path(file), [batch]) if file else 0,
         )
 
     def _hash_next_part(self) -> str:

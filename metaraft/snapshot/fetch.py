@@ -45,7 +45,7 @@ from metaraft.protocol.messages import (
     SnapshotRequest,
     encode,
 )
-from metaraft.snapshot.batches import RowBatch, write_batches
+from metaraft.snapshot.batches import RowBatch, write_row_batches_to_file
 from metaraft.snapshot.install import (
     RestartToInstall,
     fetched_snapshot_path,
@@ -132,7 +132,7 @@ class _PartialSnapshot:
             self.complete = self.offer
 
     def write_row_batches(self, batches: Sequence[RowBatch]) -> None:
-        size, last = write_batches(self._file, batches), batches[-1]
+        size, last = write_row_batches_to_file(self._file, batches), batches[-1]
         self.position += len(batches)
         self.bytes_done = int(last.share * self.offer.size)
         if last.is_last:
@@ -144,7 +144,8 @@ class _PartialSnapshot:
 
 
 class SnapshotFetcher:
-    """Fetches a snapshot from another member when this member needs one. Call `set_needed` for each `LeaderUpdate`."""
+    """Fetches a snapshot from another member when this member needs one. Call `set_snapshot_needed` for each
+    `LeaderUpdate`."""
 
     def __init__(
         self, member: Path, journal: Journal, *, cluster_id: str, call: CallMember, disk: Disk | None = None
@@ -184,7 +185,9 @@ class SnapshotFetcher:
         done, total = (file.bytes_done, file.offer.size) if file else (0, 0)
         return CatchUp("copy", entries, self._source, done, total, self._failure)
 
-    def set_needed(self, leader: int, *, needed: bool, followers: Sequence[int] = (), index_min: int = 0) -> None:
+    def set_snapshot_needed(
+        self, leader: int, *, needed: bool, followers: Sequence[int] = (), index_min: int = 0
+    ) -> None:
         """Record whether this member needs a snapshot, as reported by the leader.
 
         `followers` are the up-to-date followers that can send one. `index_min` is the lowest snapshot index after which
@@ -209,7 +212,7 @@ class SnapshotFetcher:
                     self._source = self._sources[next(turns) % len(self._sources)]
                 self._attempts_left -= 1
                 try:
-                    await self._fetch_from(self._source)
+                    await self._fetch_snapshot_from_member(self._source)
                 except TrilithError as error:
                     wait_s = max(RETRY_S, error.retry_after_s or 0.0)
                     if error.code == "CopyUnderWay":
@@ -225,7 +228,7 @@ class SnapshotFetcher:
             if self._partial is not None:
                 os.close(self._partial.descriptor)
 
-    async def _fetch_from(self, source: int) -> None:
+    async def _fetch_snapshot_from_member(self, source: int) -> None:
         """Make one attempt to fetch a snapshot from `source`, resuming an earlier attempt if possible.
 
         Raises a TrilithError if the attempt fails and should be retried later.
@@ -233,7 +236,7 @@ class SnapshotFetcher:
         snapshot = await self._request_snapshot_description(source)
         partial_file = await self._open_partial_file(source, snapshot)
         try:
-            await self._download(source, partial_file)
+            await self._download_snapshot(source, partial_file)
             verified = await self._verify_download(source, partial_file)
         except (Corrupt, Refused) as error:
             self._refused = "" if error.code == "LogReleased" else snapshot.blake3
@@ -289,7 +292,7 @@ class SnapshotFetcher:
         _log.info("snapshot_fetch_started", index=snapshot.index, size=snapshot.size, slot=source)
         return partial_file
 
-    async def _download(self, source: int, partial_file: _PartialSnapshot) -> None:
+    async def _download_snapshot(self, source: int, partial_file: _PartialSnapshot) -> None:
         """Download the remaining pieces of the snapshot. Each group of pieces is written while the next group
         arrives."""
         raise_malloc_mmap_threshold()

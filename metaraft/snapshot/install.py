@@ -87,7 +87,7 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
     the snapshot is missing (CopyLost), and OSError if the drive fails.
     """
     names = _list_names(disk, member)
-    snapshot = _read_marker(member, disk) if MARKER_FILE in names else None
+    snapshot = _read_install_marker(member, disk) if MARKER_FILE in names else None
     if MARKER_FILE + _TEMPORARY_SUFFIX in names:
         disk.unlink(member / (MARKER_FILE + _TEMPORARY_SUFFIX))
     if snapshot is None:
@@ -98,7 +98,7 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
             require_snapshot_beyond_log(snapshot, journal)
         except Refused as error:
             _log.warning("snapshot_refused", reason=str(error))
-            _remove_marker(member, disk)
+            _remove_install_marker(member, disk)
             _remove_snapshot_without_install_marker(member, disk)
             return None
         if NEXT_FILE not in _list_names(disk, member / "store"):
@@ -116,7 +116,7 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(fetched_snapshot_path(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")
-    _remove_marker(member, disk)
+    _remove_install_marker(member, disk)
     journal.compact(snapshot.index)
     _log.info(
         "snapshot_installed", index=snapshot.index, term=snapshot.term, size=snapshot.size, blake3=snapshot.blake3
@@ -130,7 +130,7 @@ def _is_journal_reset(journal: Journal, snapshot: SnapshotInfo) -> bool:
     return found == (snapshot.index, snapshot.index, snapshot.term)
 
 
-def _read_marker(member: Path, disk: Disk) -> SnapshotInfo:
+def _read_install_marker(member: Path, disk: Disk) -> SnapshotInfo:
     path = member / MARKER_FILE
     descriptor = disk.open(path)
     try:
@@ -143,7 +143,7 @@ def _read_marker(member: Path, disk: Disk) -> SnapshotInfo:
         raise Corrupt("MarkerRot", f"{path} is corrupt: {error}") from error
 
 
-def _remove_marker(member: Path, disk: Disk) -> None:
+def _remove_install_marker(member: Path, disk: Disk) -> None:
     disk.unlink(member / MARKER_FILE)
     disk.sync_directory(member)
 

@@ -1,12 +1,13 @@
 """Decides how much of its log a member retains for other members. Does no I/O.
 
-* Entries that an absent or slow member lacks are retained up to `RetentionLimits.absent`, so that it can return without
-  a snapshot. After a start or an election, a member does not know what the others lack, and retains the same amount.
+* Entries that an absent or slow member lacks are retained up to `LogRetentionLimits.absent`, so that it can return
+  without a snapshot. After a start or an election, a member does not know what the others lack, and retains the same
+  amount.
 * For a member that needs a snapshot anyway, only the tail of the log is retained, until that member responds.
 * From then on there is a **hold** on the log: during the snapshot, and afterwards while the member's lag shrinks.
   Otherwise the member would immediately need another snapshot. A hold ends after `NO_PROGRESS_TIMEOUT_S` without
   progress.
-* No hold retains more than `RetentionLimits.most`. The snapshot then fails, so that no client request is refused
+* No hold retains more than `LogRetentionLimits.most`. The snapshot then fails, so that no client request is refused
   because of it.
 * The leader decides, and its followers retain the same entries, because one of them may be the next leader.
 """
@@ -33,7 +34,7 @@ ABSENT_BYTES_MIN = GIB
 million changes."""
 
 
-class RetentionLimits(NamedTuple):
+class LogRetentionLimits(NamedTuple):
     """The limits, in bytes, on how much log is retained.
 
     `tail` applies to any member or mirror that lags, `absent` to a member that is down, and `most` to a member that is
@@ -93,20 +94,20 @@ class LogRetention:
         slot."""
         return {slot: hold.start for slot, hold in self._holds.items()}
 
-    def compaction_index(self, journal: Journal, allowance: RetentionLimits, mirrored: int) -> int:
+    def compaction_index(self, journal: Journal, allowance: LogRetentionLimits, mirrored: int) -> int:
         """Return the index below which the log may be compacted. The member's mirror has the entries up to
         `mirrored`."""
         needed = max(self.safe_cut, self.needed_from)
         below = max(
             min(self.safe_cut, mirrored),
-            min(needed, journal.compaction_index_keeping(allowance.tail)),
-            journal.compaction_index_keeping(allowance.absent),
+            min(needed, journal.compaction_index_keeping_bytes(allowance.tail)),
+            journal.compaction_index_keeping_bytes(allowance.absent),
         )
         return max(
-            min([below, *self.retention_start_by_slot.values()]), journal.compaction_index_keeping(allowance.most)
+            min([below, *self.retention_start_by_slot.values()]), journal.compaction_index_keeping_bytes(allowance.most)
         )
 
-    def follow_leader(self, leader_status: LeaderUpdate, now: float) -> None:
+    def adopt_leader_retention(self, leader_status: LeaderUpdate, now: float) -> None:
         """On a follower, adopt the leader's decisions about which entries to retain."""
         self.safe_cut, self.needed_from = max(self.safe_cut, leader_status.safe_cut), leader_status.needed_from
         self._holds = {

@@ -61,7 +61,7 @@ def verify_and_sum_rows(file: Path, on_bytes: ProgressCallback = int) -> RowSums
     with translate_lmdb_errors(file), closing(open_file_read_only(file)) as env:
         rows, size = max(1, env.stat()["entries"]), file.stat().st_size
     most = min(available_cores_rounded_up(), PROCESSES_MAX, memory_bytes() // (16 * _PROCESS_BYTES)) if IS_LINUX else 1
-    parts = max(1, min(rows // ROWS_PER_PROCESS_MIN, memory_budget.scaled_count(_PROCESS_BYTES, most)))
+    parts = max(1, min(rows // ROWS_PER_PROCESS_MIN, memory_budget.count_fitting_in_budget(_PROCESS_BYTES, most)))
     total, kinds = 0, Counter[int]()
 
     def add(sums: RowSums) -> None:

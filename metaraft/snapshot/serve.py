@@ -21,7 +21,7 @@ import trio
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB
 from cluster.log import get_logger
-from cluster.process import raise_malloc_mmap_threshold, release_memory
+from cluster.process import raise_malloc_mmap_threshold, release_freed_memory
 from cluster.rpc.server import Request
 from cluster.tasks import in_thread
 from metaraft.protocol.messages import BATCHED_OFFER_PREFIX, decode_snapshot_piece, decode_snapshot_request, encode
@@ -132,7 +132,7 @@ class SnapshotServer:
 
     # ---- requests from other members
 
-    async def handle_offer(self, request: Request) -> bytes:
+    async def handle_snapshot_offer(self, request: Request) -> bytes:
         """Handle SNAPSHOT_OFFER: describe the requester's current snapshot, starting a new one if necessary."""
         await trio.lowlevel.checkpoint()
         slot, wanted = self._slot_of(request), request.decode_body(decode_snapshot_request, _BAD_REQUEST)
@@ -158,7 +158,7 @@ class SnapshotServer:
             raise Unavailable("CopyUnderWay", "the snapshot is still being created", retry_after_s=1.0)
         return encode(transfer.offer)
 
-    async def handle_read(self, request: Request) -> bytes:
+    async def handle_snapshot_read(self, request: Request) -> bytes:
         """Handle SNAPSHOT_READ: return a batch of rows as soon as it is ready, or a piece of the snapshot file."""
         await trio.lowlevel.checkpoint()
         slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
@@ -188,7 +188,7 @@ class SnapshotServer:
         await self._copier.throttle(began, len(content))
         return content
 
-    async def handle_done(self, request: Request) -> bytes:
+    async def handle_snapshot_done(self, request: Request) -> bytes:
         """Handle SNAPSHOT_DONE: discard the snapshot, because the requester has received it."""
         await trio.lowlevel.checkpoint()
         slot, piece = self._slot_of(request), request.decode_body(decode_snapshot_piece, _BAD_REQUEST)
@@ -212,7 +212,7 @@ class SnapshotServer:
                 transfer.fail(Unavailable("CopyFailed", f"a snapshot could not be created: {error}"))
                 await trio.sleep(RETRY_S)
         transfer.abort()
-        release_memory()
+        release_freed_memory()
 
     async def _send_batches(self, transfer: _SnapshotTransfer) -> None:
         store, name = self._store, BATCHED_OFFER_PREFIX + secrets.token_hex(16)
@@ -222,7 +222,7 @@ class SnapshotServer:
         transfer.notify_waiters()
         # The requester may have to wait for free space before its first read.
         await transfer.wait_until(lambda: transfer.is_read)
-        with self._begin_logged_copy() as copy:
+        with self._begin_and_log_database_copy() as copy:
             await copy.send_batches(PIECE_BYTES_MAX, transfer.add_piece)
         await trio.sleep_forever()
 
@@ -236,7 +236,7 @@ class SnapshotServer:
             async with self._writing:
                 try:
                     await in_thread(create_file)
-                    with self._begin_logged_copy() as copy:
+                    with self._begin_and_log_database_copy() as copy:
                         offer = await copy.write_to_file(file)
                 finally:
                     with trio.CancelScope(shield=True):
@@ -251,7 +251,7 @@ class SnapshotServer:
                     await in_thread(os.close, descriptor)
 
     @contextmanager
-    def _begin_logged_copy(self) -> Iterator[DatabaseCopy]:
+    def _begin_and_log_database_copy(self) -> Iterator[DatabaseCopy]:
         began = trio.current_time()
         with self._copier.begin_copy("another member") as copy:
             yield copy

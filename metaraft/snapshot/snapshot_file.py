@@ -18,7 +18,7 @@ from cluster.tasks import open_unwrapping_nursery
 from cluster.volumes import has_file_system_aborted, is_on_tmpfs
 from metaraft.rows.lmdb import LmdbReader, open_file_read_only, translate_lmdb_errors
 from metaraft.snapshot.row_sums import ProgressCallback, verify_and_sum_rows
-from metaraft.storage.inspect import check_cluster, set_hash_mismatch_error, set_hash_to_bytes
+from metaraft.storage.inspect import check_database_cluster_id, set_hash_mismatch_error, set_hash_to_bytes
 
 SYNC_BYTES = 4 * MIB
 """How many bytes of a snapshot are written between two syncs. This bounds the data that a journal sync may have to wait
@@ -67,7 +67,7 @@ def verify_snapshot(file: Path, snapshot: SnapshotInfo, on_bytes: ProgressCallba
     if size != snapshot.size:
         raise invalid_snapshot_error(file, f"it has {size} bytes, not {snapshot.size}")
     with open_snapshot(file) as txn:
-        stored = check_cluster(LmdbReader(txn), file, snapshot.cluster_id)
+        stored = check_database_cluster_id(LmdbReader(txn), file, snapshot.cluster_id)
         if (stored.index, stored.term) != (snapshot.index, snapshot.term):
             raise invalid_snapshot_error(
                 file, f"it ends at log entry {stored.index} of term {stored.term}, not at entry {snapshot.index}"

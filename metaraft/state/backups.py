@@ -21,7 +21,13 @@ from metaraft.protocol.commands.backups import (
     StartBackup,
 )
 from metaraft.protocol.results import Failed, Result, refused
-from metaraft.rows.backups import all_backups, backup_key, fail_abandoned_run, put_backup, with_finished_run
+from metaraft.rows.backups import (
+    all_backup_records,
+    backup_record_key,
+    fail_abandoned_run,
+    put_backup_record,
+    with_finished_run,
+)
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import REVISION_MAX
 from metaraft.state.counters import Counters
@@ -34,15 +40,15 @@ def start_backup(counters: Counters, space: int, command: StartBackup) -> Result
     is_due = record.running is None and record.due_ms is not None and record.due_ms <= state.date_ms
     if command.scheduled and (not is_due or is_paused(counters.rows)):
         return refused("BackupNotDue", "no scheduled run to this destination is due")
-    if failed := _ensure_record_capacity(counters, space, command.destination):
+    if failed := _ensure_backup_record_fits(counters, space, command.destination):
         return failed
     revision = counters.next_revision(space)
     run = BackupRun(revision, command.host[:TEXT_CHARACTERS_MAX], command.full, state.date_ms, state.state_time_ms)
-    put_backup(counters.rows, space, replace(record, running=run))
+    put_backup_record(counters.rows, space, replace(record, running=run))
     return Done(revision)
 
 
-def report_backup(counters: Counters, space: int, command: ReportBackup) -> Result:
+def record_backup_progress(counters: Counters, space: int, command: ReportBackup) -> Result:
     """Record the progress or the end of a backup run.
 
     Metadata-only backups often have a date in their file name, so each has a new destination. Only the record of the
@@ -59,10 +65,10 @@ def report_backup(counters: Counters, space: int, command: ReportBackup) -> Resu
         record = with_finished_run(record, replace(run, ended_ms=state.date_ms, code=code, message=message))
         for other in () if code or run.full else _load_backup_records(counters, space):
             if not (other.schedule or other.running or any(one.full for one in (other.good, other.failed) if one)):
-                counters.rows.delete(backup_key(space, other.destination))
+                counters.rows.delete(backup_record_key(space, other.destination))
     else:
         record = replace(record, running=run)
-    put_backup(counters.rows, space, record)
+    put_backup_record(counters.rows, space, record)
     return Done(counters.revision(space))
 
 
@@ -75,11 +81,11 @@ def set_backup_schedule(counters: Counters, space: int, command: SetBackupSchedu
         record = replace(record, schedule=None, scheduled_ms=0, failed=None, failures=0)
     elif not 0 < schedule.every_s <= BACKUP_INTERVAL_S_MAX or schedule.keep < 0:
         return refused("InvalidArgument", "a schedule has an interval of 1 second to 366 days, and no negative number")
-    elif failed := _ensure_record_capacity(counters, space, command.destination):
+    elif failed := _ensure_backup_record_fits(counters, space, command.destination):
         return failed
     else:
         record = replace(record, schedule=schedule, scheduled_ms=counters.state.date_ms)
-    put_backup(counters.rows, space, record)
+    put_backup_record(counters.rows, space, record)
     return Done(counters.next_revision(space))
 
 
@@ -88,7 +94,7 @@ def record_backup_cleanup_error(counters: Counters, space: int, command: RecordB
     record = _load_backup_record(counters, space, command.destination)
     if record.good is not None:
         good = replace(record.good, message=command.message[:TEXT_CHARACTERS_MAX])
-        put_backup(counters.rows, space, replace(record, good=good))
+        put_backup_record(counters.rows, space, replace(record, good=good))
     return Done(counters.next_revision(space))
 
 
@@ -96,7 +102,7 @@ def forget_last_good_backup(counters: Counters, space: int, command: ForgetBacku
     """Remove the last successful run from the backup record of a destination."""
     record = _load_backup_record(counters, space, command.destination)
     if record.good is not None:
-        put_backup(counters.rows, space, replace(record, good=None))
+        put_backup_record(counters.rows, space, replace(record, good=None))
     return Done(counters.next_revision(space))
 
 
@@ -120,11 +126,11 @@ def mark_backups_outdated(counters: Counters, space: int, revision: int) -> None
             return run
         return replace(run, outdated_ms=counters.state.date_ms)
 
-    for record in all_backups(counters.rows, space):
+    for record in all_backup_records(counters.rows, space):
         if (
             changed := replace(record, running=mark_outdated(record.running), good=mark_outdated(record.good))
         ) != record:
-            put_backup(counters.rows, space, changed)
+            put_backup_record(counters.rows, space, changed)
 
 
 def _load_backup_records(counters: Counters, space: int) -> list[BackupRecord]:
@@ -132,7 +138,7 @@ def _load_backup_records(counters: Counters, space: int) -> list[BackupRecord]:
 
     State time never decreases, so a run that one command finds abandoned is also abandoned for all later commands.
     """
-    return [fail_abandoned_run(record, counters.state) for record in all_backups(counters.rows, space)]
+    return [fail_abandoned_run(record, counters.state) for record in all_backup_records(counters.rows, space)]
 
 
 def _load_backup_record(counters: Counters, space: int, destination: str) -> BackupRecord:
@@ -142,7 +148,7 @@ def _load_backup_record(counters: Counters, space: int, destination: str) -> Bac
     )
 
 
-def _ensure_record_capacity(counters: Counters, space: int, destination: str) -> Failed | None:
+def _ensure_backup_record_fits(counters: Counters, space: int, destination: str) -> Failed | None:
     """Make sure that a backup record for `destination` can be stored, deleting the least useful record if necessary.
 
     Returns an error if the destination is invalid, or if the limit is reached and all other records are in use.
@@ -156,5 +162,5 @@ def _ensure_record_capacity(counters: Counters, space: int, destination: str) ->
     if not idle:
         return refused("TooManyDestinations", f"at most {DESTINATIONS_MAX} destinations have a schedule or a run")
     least = min(idle, key=lambda one: (False, 0) if one.good is None else (one.good.full, one.good.revision))
-    counters.rows.delete(backup_key(space, least.destination))
+    counters.rows.delete(backup_record_key(space, least.destination))
     return None

@@ -17,11 +17,11 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.rewrites import EncryptExisting
 from metaraft.protocol.compression import NO_COMPRESSION
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
-from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
+from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_erasure_scheme_reason
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
-from metaraft.rows.bucket_snapshots.timeline import timeline_of
+from metaraft.rows.bucket_snapshots.timeline import read_bucket_timeline
 from metaraft.rows.quotas import account_quota_key
-from metaraft.rows.schema import Kind, bucket_key, prefix_range_end, setting_key
+from metaraft.rows.schema import Kind, bucket_key, bucket_setting_key, prefix_range_end
 from metaraft.state.bucket_snapshots.trimming import check_no_preserved_data, delete_preserved_rows
 from metaraft.state.conversion import start_bucket_conversion
 from metaraft.state.counters import Counters
@@ -31,9 +31,9 @@ from metaraft.state.inventory import abort_running_reports, drop_inventories
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import check_lock_allows_versioning_change, invalid_default_retention
 from metaraft.state.parts import list_open_uploads
-from metaraft.state.replication import drop_replication
+from metaraft.state.replication import delete_replication_rules_and_links
 from metaraft.state.replication_backlog import check_replication_allows_versioning_change
-from metaraft.state.rewrite_queue import reset_finished_rewrites
+from metaraft.state.rewrite_queue import reset_finished_rewrite_count
 from metaraft.state.uploads import delete_upload
 from metaraft.state.versions import invalid_owner
 
@@ -72,12 +72,12 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     failed = invalid_owner(command.owner) or invalid_default_retention(command.lock)
     if failed is not None:
         return failed
-    reason = _invalid_scheme(command.scheme)
+    reason = _invalid_scheme_reason(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
     if len(command.region.encode()) > REGION_BYTES_MAX:
         return refused("InvalidRegion", f"a region's name has at most {REGION_BYTES_MAX} bytes")
-    reason = _invalid_settings(command.settings)
+    reason = _invalid_settings_reason(command.settings)
     if reason is not None:
         return refused("BadSetting", reason)
     if counters.bucket(command.name) is not None:
@@ -102,13 +102,13 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     )
     counters.add_bucket(bucket)
     for name, value in command.settings.items():
-        counters.rows.insert(setting_key(space, bucket.bucket_id, name), value)
+        counters.rows.insert(bucket_setting_key(space, bucket.bucket_id, name), value)
     return BucketDone(bucket)
 
 
-def _invalid_scheme(scheme: Scheme) -> str | None:
+def _invalid_scheme_reason(scheme: Scheme) -> str | None:
     if not isinstance(scheme, Replicated):
-        return invalid_coding(scheme)
+        return invalid_erasure_scheme_reason(scheme)
     if not 0 < scheme.n <= COPIES_MAX:
         return f"a bucket keeps 1 to {COPIES_MAX} copies, not {scheme.n}"
     return None
@@ -123,7 +123,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         if counters.rows.first(start, prefix_range_end(start)) is not None:
             return refused("BucketNotEmpty", f"the bucket {command.name!r} has {what} in it")
-    if bucket.busy or timeline_of(counters.rows, bucket).pins:
+    if bucket.busy or read_bucket_timeline(counters.rows, bucket).pins:
         return refused("BucketNotEmpty", f"a job is running in the bucket {command.name!r}; wait for it or cancel it")
     bucket = abort_running_reports(counters, bucket)
     if (failed := check_no_preserved_data(counters, bucket)) is not None:
@@ -139,10 +139,10 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
     delete_preserved_rows(counters, bucket)
     drop_inventories(counters, bucket)
     drop_lifecycle(counters, bucket)
-    drop_replication(counters, bucket)
+    delete_replication_rules_and_links(counters, bucket)
     purge_edge_caches(counters, bucket)
     mark_feed_deleted(counters, bucket)
-    reset_finished_rewrites(counters, bucket)
+    reset_finished_rewrite_count(counters, bucket)
     counters.drop_bucket(bucket)
     return Done(counters.next_revision(space))
 
@@ -159,7 +159,7 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
     return Done(counters.next_revision(bucket.space))
 
 
-def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) -> Result:
+def set_bucket_object_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) -> Result:
     """Enable object lock, and replace the default retention."""
     failed = invalid_default_retention(command.lock)
     if failed is not None:
@@ -206,9 +206,9 @@ def set_compression(counters: Counters, bucket: Bucket, command: SetCompression)
     return Done(counters.next_revision(bucket.space))
 
 
-def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
+def set_redundancy_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
     """Change the redundancy scheme (copies or erasure coding) of a bucket, and start converting its existing chunks."""
-    reason = _invalid_scheme(command.scheme)
+    reason = _invalid_scheme_reason(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
     if bucket.scheme == command.scheme:
@@ -224,10 +224,10 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
 
 def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSetting) -> Result:
     """Write or delete a bucket setting. Deleting a setting that does not exist succeeds."""
-    reason = _invalid_setting(command.name, command.value)
+    reason = _invalid_setting_reason(command.name, command.value)
     if reason is not None:
         return refused("BadSetting", reason)
-    row_key = setting_key(bucket.space, bucket.bucket_id, command.name)
+    row_key = bucket_setting_key(bucket.space, bucket.bucket_id, command.name)
     before = counters.rows.get(row_key)
     if command.replaces not in (None, before or b""):
         return Failed("unavailable", "SettingChanged", f"the setting {command.name!r} has just been changed; try again")
@@ -249,13 +249,13 @@ def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSet
     return Done(counters.next_revision(bucket.space))
 
 
-def _invalid_settings(settings: dict[str, bytes]) -> str | None:
+def _invalid_settings_reason(settings: dict[str, bytes]) -> str | None:
     if len(settings) > SETTINGS_MAX:
         return f"a bucket has at most {SETTINGS_MAX} settings, not {len(settings)}"
-    return next(filter(None, (_invalid_setting(name, value) for name, value in settings.items())), None)
+    return next(filter(None, (_invalid_setting_reason(name, value) for name, value in settings.items())), None)
 
 
-def _invalid_setting(name: str, value: bytes | None) -> str | None:
+def _invalid_setting_reason(name: str, value: bytes | None) -> str | None:
     size = len(name.encode())
     if not 0 < size <= SETTING_NAME_BYTES_MAX or "\x00" in name:
         return f"a setting's name has 1 to {SETTING_NAME_BYTES_MAX} bytes without NUL, {name[:100]!r} has {size}"

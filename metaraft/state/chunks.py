@@ -19,8 +19,8 @@ daemons enforce the other half of the protocol with their `seen` revisions.
   with horizon z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
 * While a full backup runs, `mark_garbage` skips the chunks whose count has fallen to 0 since the backup started.
 * A single command moves references from the row of one scheme to the row of another, together with the holders
-  (`move_references`). So each disk that the new row gains was a holder before, and has received no request to delete
-  the chunk.
+  (`move_chunk_references`). So each disk that the new row gains was a holder before, and has received no request to
+  delete the chunk.
 * A disk has one file for a chunk id under all schemes. So a chunk must not be deleted from a disk that is a holder in
   the row of another scheme, unless that row is garbage too.
 * Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
@@ -60,7 +60,7 @@ from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageDropped, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import chunk_schemes
+from metaraft.rows.lookups import schemes_with_chunk_rows
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     SCHEME_BYTES,
@@ -74,7 +74,13 @@ from metaraft.rows.schema import (
 )
 from metaraft.state.backups import oldest_full_backup_revision
 from metaraft.state.counters import Counters
-from metaraft.state.references import is_durable, read_chunk, read_stripe, registered_holders, stripe_holders
+from metaraft.state.references import (
+    disks_per_stripe_fragment,
+    filter_registered_disks,
+    is_durable,
+    read_chunk,
+    read_stripe,
+)
 
 ROWS_MAX = 1000
 """The maximum number of references, holders or garbage chunks that one command may change. The limit bounds the time to
@@ -89,7 +95,7 @@ _ZERO_KEY_PREFIX_BYTES = len(unreferenced_chunk_key(0, 0, b"", b""))
 # ---- holders
 
 
-def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
+def _invalid_chunks_error(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
     if not is_valid_scheme(scheme):
         return refused("InvalidScheme", f"there are no chunks of {scheme}")
     for chunk_id in chunk_ids:
@@ -98,14 +104,14 @@ def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None
     return None
 
 
-def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
+def add_chunk_holders(counters: Counters, space: int, command: AddHolders) -> Result:
     """Record additional disks as holders of chunks, for acknowledgements that arrived after the commit.
 
     Ignores chunks without a row, and acknowledgements that are older than the garbage collection horizon.
     """
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
-    invalid = _invalid_chunks(command.scheme, (chunk.chunk_id for chunk in command.chunks))
+    invalid = _invalid_chunks_error(command.scheme, (chunk.chunk_id for chunk in command.chunks))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
@@ -116,7 +122,7 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
         chunk = read_chunk(counters, key)
         if chunk is None:
             continue
-        holders = list(registered_holders(counters, chunk.holders))
+        holders = list(filter_registered_disks(counters, chunk.holders))
         for ack in stored.acks:
             if ack.seen >= horizon and ack.disk_id not in holders and counters.is_disk_registered(ack.disk_id):
                 holders.append(ack.disk_id)
@@ -130,7 +136,7 @@ def drop_surplus_replicas(counters: Counters, space: int, command: DropSurplusRe
     """Remove surplus replicas from the holder lists of their chunks, if the remaining disks keep the chunks durable."""
     if len(command.replicas) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} replicas in one command, not {len(command.replicas)}")
-    invalid = _invalid_chunks(command.scheme, (replica.chunk_id for replica in command.replicas))
+    invalid = _invalid_chunks_error(command.scheme, (replica.chunk_id for replica in command.replicas))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
@@ -149,29 +155,29 @@ def drop_surplus_replicas(counters: Counters, space: int, command: DropSurplusRe
 def _is_surplus_replica(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
     if chunk.garbage or replica.disk_id not in chunk.holders or replica.disk_id in replica.kept or not replica.kept:
         return False
-    if not {*replica.kept} <= {*registered_holders(counters, chunk.holders)}:
+    if not {*replica.kept} <= {*filter_registered_disks(counters, chunk.holders)}:
         return False
     if not isinstance(scheme, ErasureCoded):
         return is_durable(counters, scheme, replica.kept)
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk.stripe)
     if stripe is None or replica.chunk_id not in stripe.fragments:
         return False
-    holders = stripe_holders(counters, space, scheme, chunk.stripe)
+    holders = disks_per_stripe_fragment(counters, space, scheme, chunk.stripe)
     lacking = chunk_redundancy(scheme, holders).lacking
     holders[stripe.fragments.index(replica.chunk_id)] = replica.kept
     return counters.zones.is_stripe_durable(scheme, holders) and chunk_redundancy(scheme, holders).lacking == lacking
 
 
-def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
+def drop_chunk_holder(counters: Counters, space: int, command: DropHolder) -> Result:
     """Remove a disk from the holder list of a chunk.
 
     The last holder is never removed, unless the chunk is garbage. In that case the chunk's row is deleted.
     """
-    invalid = _invalid_chunks(command.scheme, (command.chunk_id,))
+    invalid = _invalid_chunks_error(command.scheme, (command.chunk_id,))
     if invalid is not None:
         return invalid
     dropped = GarbageChunk(command.scheme, command.chunk_id, (command.disk_id,))
-    is_changed = _drop_holders(counters, space, dropped, command.horizon) is not None
+    is_changed = _remove_disks_from_chunk_row(counters, space, dropped, command.horizon) is not None
     return Done(counters.next_revision(space) if is_changed else counters.revision(space))
 
 
@@ -180,15 +186,17 @@ def drop_garbage_holders(counters: Counters, space: int, command: DropGarbage) -
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
     for chunk in command.chunks:
-        if (invalid := _invalid_chunks(chunk.scheme, (chunk.chunk_id,))) is not None:
+        if (invalid := _invalid_chunks_error(chunk.scheme, (chunk.chunk_id,))) is not None:
             return invalid
-    left = [_drop_holders(counters, space, chunk, command.horizon) for chunk in command.chunks]
+    left = [_remove_disks_from_chunk_row(counters, space, chunk, command.horizon) for chunk in command.chunks]
     if any(holders is not None for holders in left):
         counters.next_revision(space)
     return GarbageDropped(left.count(0))
 
 
-def _drop_holders(counters: Counters, space: int, dropped: GarbageChunk, horizon: int | None) -> int | None:
+def _remove_disks_from_chunk_row(
+    counters: Counters, space: int, dropped: GarbageChunk, horizon: int | None
+) -> int | None:
     """Remove the disks `dropped.holders` from a chunk's row.
 
     Returns the number of remaining holders, or None if the row is unchanged.
@@ -239,9 +247,9 @@ def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result
     more = len(found) > limit
     del found[limit:]
     if found or command.horizon > counters.horizon(space) or counters.state.level >= _ALWAYS_NEW_REVISION_LEVEL:
-        counters.raise_horizon(space, command.horizon)
+        counters.raise_gc_horizon(space, command.horizon)
         counters.next_revision(space)
-    schemes = chunk_schemes(counters.rows, space)
+    schemes = schemes_with_chunk_rows(counters.rows, space)
     garbage = []
     for key in found:
         scheme = key[_ZERO_KEY_PREFIX_BYTES : _ZERO_KEY_PREFIX_BYTES + SCHEME_BYTES]
@@ -269,7 +277,7 @@ def _mark_chunk_as_garbage(
         counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
     others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}
-    holders = tuple(disk for disk in registered_holders(counters, chunk.holders) if disk not in in_use)
+    holders = tuple(disk for disk in filter_registered_disks(counters, chunk.holders) if disk not in in_use)
     if not holders:
         _delete_chunk_rows(counters, space, scheme, chunk_id, chunk)
     elif not chunk.garbage or holders != chunk.holders:

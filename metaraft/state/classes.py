@@ -16,10 +16,10 @@ from metaraft.protocol.model import (
     StorageClass,
     Upload,
     Version,
-    invalid_coding,
+    invalid_erasure_scheme_reason,
 )
 from metaraft.protocol.results import Failed, Result, refused
-from metaraft.rows.classes import all_classes, class_key, find_class
+from metaraft.rows.classes import all_storage_classes, find_class, storage_class_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, erasure_schemes_in_use
 from metaraft.rows.schema import Kind, kind_prefix, prefix_range_end
@@ -44,7 +44,7 @@ def resolve_storage_class(counters: Counters, name: str) -> StorageClass | Faile
     return found.storage_class
 
 
-def update_class_counts(counters: Counters, stored: Version | Upload, sign: int) -> None:
+def update_storage_class_counts(counters: Counters, stored: Version | Upload, sign: int) -> None:
     """Update the counts of a storage class for a version or an upload that enters (`sign` 1) or leaves (-1) the
     class."""
     if stored.storage_class is None:
@@ -55,7 +55,7 @@ def update_class_counts(counters: Counters, stored: Version | Upload, sign: int)
         row = replace(row, uploads=row.uploads + sign)
     else:
         row = replace(row, bytes=row.bytes + sign * stored.size, objects=row.objects + sign)
-    counters.rows.put(class_key(stored.storage_class.name), encode_row(row))
+    counters.rows.put(storage_class_key(stored.storage_class.name), encode_row(row))
 
 
 def change_storage_class(
@@ -63,14 +63,14 @@ def change_storage_class(
 ) -> Version:
     """Change the storage class of a version, and start moving its data. Returns the changed version."""
     changed = replace(version, storage_class=storage_class)
-    update_class_counts(counters, version, -1)
-    update_class_counts(counters, changed, 1)
+    update_storage_class_counts(counters, version, -1)
+    update_storage_class_counts(counters, changed, 1)
     counters.rows.put(row_key, encode_row(changed))
     start_version_conversion(counters, bucket, row_key, version.revision)
     return changed
 
 
-def add_class(counters: Counters, space: int, command: AddClass) -> Result:
+def add_storage_class(counters: Counters, space: int, command: AddClass) -> Result:
     """Define a storage class, and assign disks to it."""
     name = command.name
     if name not in CLASS_NAMES[1:]:
@@ -78,16 +78,16 @@ def add_class(counters: Counters, space: int, command: AddClass) -> Result:
     if find_class(counters.rows, name) is not None:
         return refused("ClassExists", f"the class {name} exists already")
     scheme = replace(command.scheme, pool=CLASS_NAMES.index(name))
-    if reason := _invalid_scheme(scheme):
+    if reason := _invalid_scheme_reason(scheme):
         return refused("InvalidScheme", reason)
     disks = _plan_disk_assignment(counters, space, scheme, command.disk_ids)
     if isinstance(disks, Failed):
         return disks
-    counters.rows.insert(class_key(name), encode_row(DefinedClass(StorageClass(name, scheme, command.archive))))
+    counters.rows.insert(storage_class_key(name), encode_row(DefinedClass(StorageClass(name, scheme, command.archive))))
     return _write_changed_disks(counters, space, disks)
 
 
-def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> Result:
+def set_storage_class_disks(counters: Counters, space: int, command: SetClassDisks) -> Result:
     """Replace the disks of a storage class. The steward then moves the chunks that are on disks of the wrong class."""
     found = find_class(counters.rows, command.name)
     if found is None:
@@ -96,7 +96,7 @@ def set_class_disks(counters: Counters, space: int, command: SetClassDisks) -> R
     return disks if isinstance(disks, Failed) else _write_changed_disks(counters, space, disks)
 
 
-def remove_class(counters: Counters, space: int, command: RemoveClass) -> Result:
+def remove_storage_class(counters: Counters, space: int, command: RemoveClass) -> Result:
     """Remove a storage class that has no versions and no uploads."""
     found = find_class(counters.rows, command.name)
     if found is None:
@@ -105,15 +105,15 @@ def remove_class(counters: Counters, space: int, command: RemoveClass) -> Result
         counts = f"versions: {found.objects}, uploads: {found.uploads}"
         advice = "delete them or change their class, and remove the snapshots and histories that keep them"
         return refused("ClassInUse", f"the class {command.name} is in use ({counts}); {advice}")
-    counters.rows.delete(class_key(command.name))
+    counters.rows.delete(storage_class_key(command.name))
     return _write_changed_disks(
         counters, space, _disks_with_pool_assigned(counters, found.storage_class.scheme.pool, ())
     )
 
 
-def _invalid_scheme(scheme: Scheme) -> str | None:
+def _invalid_scheme_reason(scheme: Scheme) -> str | None:
     if isinstance(scheme, ErasureCoded):
-        return invalid_coding(scheme)
+        return invalid_erasure_scheme_reason(scheme)
     return None if 2 <= scheme.n <= COPIES_MAX else f"a class keeps 2 to {COPIES_MAX} copies, not {scheme.n}"
 
 
@@ -136,7 +136,7 @@ def _plan_disk_assignment(
     after = _disks_with_pool_assigned(counters, scheme.pool, disk_ids)
     buckets = counters.rows.scan(kind_prefix(Kind.BUCKET), prefix_range_end(kind_prefix(Kind.BUCKET)))
     schemes = [decode_bucket(value).scheme for _, value in buckets]
-    schemes += [one.storage_class.scheme for one in all_classes(counters.rows).values()]
+    schemes += [one.storage_class.scheme for one in all_storage_classes(counters.rows).values()]
     reason = describe_disk_shortage(scheme, after) or describe_new_disk_shortage(
         dict.fromkeys(schemes), counters.disks.values(), after
     )

@@ -4,8 +4,8 @@ The **goal** of a version is how it should be stored: its scheme (copies or eras
 
 Rules:
 * New chunks get the new scheme immediately. CONVERSION rows list the versions and uploads that may have another scheme.
-  `convert_batch` moves their references, a bounded number at a time. After each step every reference is counted exactly
-  once.
+  `convert_batch_to_bucket_scheme` moves their references, a bounded number at a time. After each step every reference
+  is counted exactly once.
 * A version that enters a bucket with another scheme gets its own CONVERSION row. This happens to an object whose data
   was stored before the change, to a copy from another bucket, and to a completed upload. Parts are converted together
   with their upload, or when the upload is completed.
@@ -36,7 +36,7 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.results import ChunksConverted, Result
-from metaraft.protocol.rewrites import QueuedRewrite, StorageGoal, storage_goal
+from metaraft.protocol.rewrites import QueuedRewrite, StorageGoal, target_storage_format
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
 from metaraft.rows.rewrites import find_rewrite_queue_entry
@@ -60,9 +60,13 @@ from metaraft.rows.schema import (
 from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
 from metaraft.state.disks import record_more_replicas_needed
-from metaraft.state.references import count_references, move_references
-from metaraft.state.rewrite_queue import remove_from_rewrite_queue, reset_finished_rewrites, update_rewrite_queue_entry
-from metaraft.state.trash import add_trash, find_assembly
+from metaraft.state.references import count_references, move_chunk_references
+from metaraft.state.rewrite_queue import (
+    remove_from_rewrite_queue,
+    reset_finished_rewrite_count,
+    update_rewrite_queue_entry,
+)
+from metaraft.state.trash import find_upload_assembly, write_trash_row
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
@@ -71,7 +75,7 @@ _decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
 
 def start_bucket_conversion(counters: Counters, bucket: Bucket) -> None:
     """Start or restart converting all versions and uploads of a bucket to its current storage settings."""
-    reset_finished_rewrites(counters, bucket)
+    reset_finished_rewrite_count(counters, bucket)
     for number, kind in enumerate((Kind.PAST, Kind.VERSION, Kind.UPLOAD), REVISION_MAX - 2):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         if kind == Kind.PAST and counters.rows.first(start, prefix_range_end(start)) is None:
@@ -87,7 +91,7 @@ def start_version_conversion(counters: Counters, bucket: Bucket, row_key: bytes,
     counters.rows.put(conversion_key(bucket.space, bucket.bucket_id, revision), encode_row(conversion))
 
 
-def convert_batch(counters: Counters, space: int, command: ConvertChunks) -> Result:
+def convert_batch_to_bucket_scheme(counters: Counters, space: int, command: ConvertChunks) -> Result:
     """Convert one batch of the versions and uploads in the CONVERSION rows to the scheme of their bucket.
 
     Each row read, part read and reference moved counts against `command.limit`. The last part may exceed the limit.
@@ -97,23 +101,23 @@ def convert_batch(counters: Counters, space: int, command: ConvertChunks) -> Res
     row = counters.rows.first(start, stop)
     if row is None:
         return ChunksConverted(0, more=False)
-    step = _ConversionStep(counters, space, min(max(command.limit, 1), ROWS_MAX))
+    step = _SchemeConversionBatch(counters, space, min(max(command.limit, 1), ROWS_MAX))
     while row is not None and step.left > 0:
         key, value = row
         stored = counters.rows.get(bucket_key_of_conversion(key))
-        rest = None if stored is None else step.convert(decode_bucket(stored), _decode_conversion(value))
+        rest = None if stored is None else step.convert_bucket_rows(decode_bucket(stored), _decode_conversion(value))
         if rest is None:
             counters.rows.delete(key)
         else:
             counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(start, stop)
-    add_trash(counters, space, step.revision, TrashRow(0, "", 0, (), tuple(step.obsolete_drafts)))
+    write_trash_row(counters, space, step.revision, TrashRow(0, "", 0, (), tuple(step.obsolete_drafts)))
     if step.has_under_replicated:
         record_more_replicas_needed(counters, space, step.revision)
     return ChunksConverted(step.moved, more=row is not None)
 
 
-class _ConversionStep:
+class _SchemeConversionBatch:
     """Carries out one `ConvertChunks` command, which converts a limited batch of objects to their bucket's redundancy
     scheme. `left` is the unused part of the batch limit."""
 
@@ -127,7 +131,7 @@ class _ConversionStep:
         self.has_under_replicated = False
         self.obsolete_drafts: list[PartRows] = []  # parts of unfinished rewrites that are obsolete and go to the trash
 
-    def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
+    def convert_bucket_rows(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
         """Convert the bucket's versions and uploads to its redundancy scheme until the batch limit is used up. Returns
         the remaining conversion, or None if it is complete."""
         start, done = conversion.start, conversion.part
@@ -135,14 +139,14 @@ class _ConversionStep:
             key, value = row
             if self.left <= 0:
                 return Conversion(key, conversion.stop, done if key == start else 0)
-            rest = self._convert_row(bucket, key, value, done if key == start else 0)
+            rest = self._convert_version_or_upload(bucket, key, value, done if key == start else 0)
             if rest is not None:
                 return Conversion(key, conversion.stop, rest)
             self.left -= 1
             start, done = key + b"\x00", 0
         return None
 
-    def _convert_row(self, bucket: Bucket, key: bytes, value: bytes, done: int) -> int | None:
+    def _convert_version_or_upload(self, bucket: Bucket, key: bytes, value: bytes, done: int) -> int | None:
         """Convert a version or upload, skipping the parts up to number `done`, which are already converted.
 
         Returns the number of the last converted part if the limit was reached, or None if the row is fully converted.
@@ -153,24 +157,26 @@ class _ConversionStep:
             heads = self._counters.rows.scan(part_key(self._space, upload_id, done + 1), stop)
             numbers = [part_number(part) for part, _ in islice(heads, self.left + 1)]
             return self._convert_upload_parts(
-                storage_goal(bucket, _decode_upload(value)), upload_id, numbers, shared=False
+                target_storage_format(bucket, _decode_upload(value)), upload_id, numbers, shared=False
             )
         version = _decode_version(value)
-        goal, queued = storage_goal(bucket, version), find_rewrite_queue_entry(self._counters.rows, key)
+        goal, queued = target_storage_format(bucket, version), find_rewrite_queue_entry(self._counters.rows, key)
         if queued is not None and queued.goal != goal:
             self.obsolete_drafts += remove_from_rewrite_queue(self._counters, bucket, key)
         self._needs_rewrite = goal.needs_new_chunks
-        rest = self._convert_body(bucket, goal, key, version, done)
+        rest = self._convert_version_body(bucket, goal, key, version, done)
         if self._needs_rewrite and (queued is None or queued.goal != goal):
             update_rewrite_queue_entry(self._counters, bucket, key, None, QueuedRewrite(goal, version.size))
         return rest
 
-    def _convert_body(self, bucket: Bucket, goal: StorageGoal, key: bytes, version: Version, done: int) -> int | None:
+    def _convert_version_body(
+        self, bucket: Bucket, goal: StorageGoal, key: bytes, version: Version, done: int
+    ) -> int | None:
         match version.body:
             case Parts(parts):
                 self._convert_embedded_parts(goal, key, version, parts)
             case AssembledBody(upload_id, parts):
-                assembly = find_assembly(self._counters, self._space, upload_id)
+                assembly = find_upload_assembly(self._counters, self._space, upload_id)
                 assert assembly is not None, "a version has its parts"
                 shared = assembly.count > 1 and assembly.bucket_id != bucket.bucket_id
                 numbers = [number for number, _ in parts if number > done]
@@ -184,8 +190,8 @@ class _ConversionStep:
         converted = []
         for part in parts:
             self._needs_rewrite |= goal.needs_rewrite(part)
-            if (scheme := goal.scheme_reachable_by_move(part)) is not None:
-                self._move_references(count_references((part,)), scheme)
+            if (scheme := goal.scheme_reachable_without_rewrite(part)) is not None:
+                self._move_chunk_references_to_scheme(count_references((part,)), scheme)
             converted.append(msgspec.structs.replace(part, scheme=scheme or part.scheme))
         if (body := Parts(tuple(converted))) != version.body:
             self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=body)))
@@ -209,17 +215,19 @@ class _ConversionStep:
             assert row is not None, "a version or upload has its parts"
             head = decode_part_head(row)
             self._needs_rewrite |= goal.needs_rewrite(head)
-            scheme = goal.scheme_reachable_by_move(head)
+            scheme = goal.scheme_reachable_without_rewrite(head)
             if scheme is None or (shared and head.scheme.disks > scheme.disks):
                 continue
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
             assert refs is not None, "a part has a row of references, though it may be empty"
-            self._move_references(_count_chunk_references(head.scheme, decode_part_chunks(refs)), scheme)
+            self._move_chunk_references_to_scheme(
+                _count_chunk_references(head.scheme, decode_part_chunks(refs)), scheme
+            )
             rows.put(row_key, encode_row(msgspec.structs.replace(head, scheme=scheme)))
         return None
 
-    def _move_references(self, counts: Counter[tuple[bytes, bytes]], scheme: Replicated) -> None:
-        self.has_under_replicated |= move_references(self._counters, self._space, self.revision, counts, scheme)
+    def _move_chunk_references_to_scheme(self, counts: Counter[tuple[bytes, bytes]], scheme: Replicated) -> None:
+        self.has_under_replicated |= move_chunk_references(self._counters, self._space, self.revision, counts, scheme)
         self.moved += counts.total()
         self.left -= counts.total()
 

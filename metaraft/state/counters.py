@@ -116,7 +116,7 @@ class Counters:
             self.state.access_revision = self.access_changes.revision + len(subjects)
         else:
             subjects = ()
-        self.access_changes = self.access_changes.extended_to(self.state.access_revision, subjects)
+        self.access_changes = self.access_changes.extended_to_revision(self.state.access_revision, subjects)
 
     def horizon(self, space: int) -> int:
         """Return the garbage collection horizon of a space.
@@ -125,7 +125,7 @@ class Counters:
         """
         return self.spaces[space].horizon
 
-    def raise_horizon(self, space: int, horizon: int) -> None:
+    def raise_gc_horizon(self, space: int, horizon: int) -> None:
         """Raise the garbage collection horizon of a space to `horizon`. A lower value has no effect."""
         row = self.spaces[space]
         row.horizon = max(row.horizon, horizon)

@@ -60,7 +60,7 @@ def record_edge_report(counters: Counters, space: int, command: ReportEdge) -> R
     return Done(counters.revision(space))
 
 
-def set_caching(counters: Counters, bucket: Bucket, command: SetCaching) -> Result:
+def set_bucket_caching(counters: Counters, bucket: Bucket, command: SetCaching) -> Result:
     """Change a bucket's default Cache-Control, and whether edges may cache its responses.
 
     The bucket's change feed is enabled while edges may cache responses.
@@ -84,7 +84,7 @@ def purge_edge_caches(counters: Counters, bucket: Bucket) -> None:
     """Make the edges evict all cached responses of a bucket, if the bucket allows edges to cache responses."""
     if bucket.edge_responses:
         revision = get_enabled_feed(counters, bucket).purged = counters.next_revision(bucket.space)
-        counters.feeds.mark_changed(bucket.space, bucket.bucket_id, revision)
+        counters.feeds.mark_feed_changed(bucket.space, bucket.bucket_id, revision)
 
 
 def _no_such_edge(name: str) -> Failed:

@@ -76,7 +76,7 @@ def set_inventory(counters: Counters, bucket: Bucket, command: SetInventory) -> 
     )
 
 
-def start_report(counters: Counters, bucket: Bucket, command: StartInventoryReport) -> Result:
+def start_inventory_report(counters: Counters, bucket: Bucket, command: StartInventoryReport) -> Result:
     """Start an inventory report, and take the bucket snapshot that it reads."""
     old, date_ms = find_inventory(counters.rows, bucket, command.name), counters.state.date_ms
     if isinstance(old, Failed):
@@ -93,7 +93,7 @@ def start_report(counters: Counters, bucket: Bucket, command: StartInventoryRepo
     return Done(report.revision)
 
 
-def advance_report(counters: Counters, bucket: Bucket, command: AdvanceInventoryReport) -> Result:
+def advance_inventory_report(counters: Counters, bucket: Bucket, command: AdvanceInventoryReport) -> Result:
     """Advance the cursor of an inventory report, and record the data file that the step has written, if any."""
     found = find_running_report(counters.rows, bucket, command.name, command.revision)
     if isinstance(found, Failed):
@@ -112,7 +112,7 @@ def advance_report(counters: Counters, bucket: Bucket, command: AdvanceInventory
     return _replace_inventory(counters, bucket, old, Inventory(old.name, old.definition, 0, report, old.last))
 
 
-def finish_report(counters: Counters, bucket: Bucket, command: FinishInventoryReport) -> Result:
+def finish_inventory_report(counters: Counters, bucket: Bucket, command: FinishInventoryReport) -> Result:
     """Mark an inventory report as finished after its manifest has been stored, and schedule the next report."""
     found = find_running_report(counters.rows, bucket, command.name, command.revision)
     if isinstance(found, Failed):

@@ -36,21 +36,21 @@ from metaraft.protocol.jobs import (
     JobState,
     JobStep,
     Skip,
-    invalid_scope,
+    invalid_job_scope_reason,
     prefixes_overlap,
     version_fingerprint,
 )
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
 from metaraft.rows.bucket_snapshots.snapshots import find_snapshot_by_label, find_snapshot_by_revision
-from metaraft.rows.bucket_snapshots.timeline import datetime_from_ms, revision_at, timeline_of
+from metaraft.rows.bucket_snapshots.timeline import datetime_from_ms, read_bucket_timeline, revision_at_snapshot_or_time
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.job_forecast import QuotaForecast
 from metaraft.rows.jobs import current_object_in_view, find_job, job_key, jobs_of, read_job_page
 from metaraft.rows.quotas import is_restore_free_of_quota
 from metaraft.rows.schema import Kind, prefix_range_end, space_key
-from metaraft.state.bucket_snapshots.history import put_timeline
+from metaraft.state.bucket_snapshots.history import put_history_timeline
 from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot
 from metaraft.state.buckets import create_bucket
 from metaraft.state.counters import Counters
@@ -59,11 +59,11 @@ from metaraft.state.key_uses import check_named_key_usable
 from metaraft.state.objects import delete_object, iter_body_parts
 from metaraft.state.references import check_shared_chunks_durable
 from metaraft.state.transactions import add_version_by_reference, rename_object, with_undo_log
-from metaraft.state.twins import add_restored_twin
+from metaraft.state.twins import record_restored_shared_content
 from metaraft.state.versions import (
     check_can_add_version,
     check_encryption_allowed,
-    check_prefix_not_busy,
+    check_key_not_reserved_by_job,
     invalid_owner,
     locate_object,
     newest_version,
@@ -81,7 +81,7 @@ def start_job(counters: Counters, space: int, command: StartJob) -> Result:
 
 def _create_job(counters: Counters, space: int, command: StartJob) -> JobDone | Failed:
     scope, new = command.scope, command.new_bucket
-    if (reason := invalid_scope(scope)) is not None:
+    if (reason := invalid_job_scope_reason(scope)) is not None:
         return refused("InvalidArgument", reason)
     if (scope.kind == "clone") != (new is not None and new.name == scope.to_bucket):
         return refused("BadCommand", "a clone, and no other job, creates its target")
@@ -94,7 +94,7 @@ def _create_job(counters: Counters, space: int, command: StartJob) -> JobDone | 
         return target
     if (conflict := _check_job_conflicts(scope, jobs_of(counters.rows, space))) is not None:
         return conflict
-    revision = revision_of_point(counters, source, scope.point)
+    revision = revision_of_snapshot_or_time(counters, source, scope.point)
     if isinstance(revision, Failed):
         return revision
     now_ms, ids = counters.state.date_ms, (source.bucket_id, target.bucket_id)
@@ -155,7 +155,9 @@ def _update_pins_and_busy_prefixes(counters: Counters, space: int, scope: JobSco
     for name in dict.fromkeys((scope.bucket, scope.to_bucket)):
         bucket = _get_job_bucket(counters, name)
         points = (point for job in running if job.scope.bucket == name for point in (job.scope.point, job.base))
-        put_timeline(counters, bucket, replace(timeline_of(counters.rows, bucket), pins=tuple(filter(None, points))))
+        put_history_timeline(
+            counters, bucket, replace(read_bucket_timeline(counters.rows, bucket), pins=tuple(filter(None, points)))
+        )
         written = (
             written_range
             for job in running
@@ -177,7 +179,7 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
     counts, skipped = Counts(unchanged=command.unchanged, kept=command.kept), [*command.skipped]
     if job.is_checking:
         job.checked += len(command.steps)
-        skipped += _steps_over_quota(counters, job, command.steps)
+        skipped += _rename_steps_over_quota(counters, job, command.steps)
     else:
         steps = JobStepApplier.for_scope(counters, space, job.scope, command.owner)
         if isinstance(steps, Failed):
@@ -196,7 +198,7 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
     return _job_result(job)
 
 
-def _steps_over_quota(counters: Counters, job: BucketJob, steps: tuple[JobStep, ...]) -> list[Skip]:
+def _rename_steps_over_quota(counters: Counters, job: BucketJob, steps: tuple[JobStep, ...]) -> list[Skip]:
     """Return the steps of a rename that would exceed a quota. The usage of the other steps is added to
     `job.reserved`."""
     rows, scope = counters.rows, job.scope
@@ -206,7 +208,9 @@ def _steps_over_quota(counters: Counters, job: BucketJob, steps: tuple[JobStep, 
     forecast = QuotaForecast(rows, counters.state.level, scope, source, target, job.reserved)
     views = BucketView(rows, source, None), BucketView(rows, target, None)
     reasons = {
-        one.key: forecast.reserve_step(*map(current_object_in_view, views, (one.key, scope.target_key(one.key))))
+        one.key: forecast.reserve_quota_for_step(
+            *map(current_object_in_view, views, (one.key, scope.target_key(one.key)))
+        )
         for one in steps
     }
     job.reserved = forecast.reserved
@@ -277,12 +281,12 @@ def _no_such_job(job_id: int) -> Failed:
     return refused("NoSuchJob", f"there is no job {job_id}")
 
 
-def revision_of_point(counters: Counters, bucket: Bucket, point: Point | None) -> int | Failed | None:
+def revision_of_snapshot_or_time(counters: Counters, bucket: Bucket, point: Point | None) -> int | Failed | None:
     """Return the revision of a snapshot or point in time. Returns None if `point` is None, which means the current
     state."""
     if point is None:
         return None
-    return revision_at(counters.rows, bucket, point, (counters.state, counters.revision(bucket.space)))
+    return revision_at_snapshot_or_time(counters.rows, bucket, point, (counters.state, counters.revision(bucket.space)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,14 +315,14 @@ class JobStepApplier:
             return source
         if isinstance(target, Failed):
             return target
-        revision = revision_of_point(counters, source, scope.point)
+        revision = revision_of_snapshot_or_time(counters, source, scope.point)
         if isinstance(revision, Failed):
             return revision
         failed = invalid_owner(owner) or check_feed_not_full(counters, target)
         failed = failed or (check_feed_not_full(counters, source) if scope.kind == "rename" else None)
         return failed or cls(counters, scope, replace(source, busy=()), revision, replace(target, busy=()), owner)
 
-    def views(self) -> tuple[BucketView, BucketView]:
+    def source_and_target_views(self) -> tuple[BucketView, BucketView]:
         """Return views of the source and the target bucket. The views are valid only until the next step."""
         return BucketView(self.counters.rows, self.source, self.revision), BucketView(
             self.counters.rows, self.target, None
@@ -328,7 +332,7 @@ class JobStepApplier:
         """Apply a job's step for one object key, and add the outcome to `counts`. Returns the error if the step cannot
         be applied, or None."""
         key = self.scope.target_key(step.key)
-        source, old = map(current_object_in_view, self.views(), (step.key, key))
+        source, old = map(current_object_in_view, self.source_and_target_views(), (step.key, key))
         if version_fingerprint(source) != step.source and self.scope.point is not None:
             return refused("NoSuchKey", "the key has been erased from the past")
         if (version_fingerprint(source), version_fingerprint(old)) != (step.source, step.target):
@@ -349,7 +353,7 @@ class JobStepApplier:
             failed = done if isinstance(done, Failed) else None
         if failed is None:
             counts.count_change(source, old)
-            counts.plain += self.scope.leaves_unencrypted(source, self.target)
+            counts.plain += self.scope.leaves_object_unencrypted(source, self.target)
             counts.weaker += self.counters.state.level >= 4 and self.scope.weakens_encryption(source, old, self.target)
         return failed
 
@@ -378,7 +382,7 @@ class JobStepApplier:
                 source = replace(source, owner=self.owner, acl=None)
             done = add_version_by_reference(counters, self.source, source, location, newest)
             if is_twin:
-                add_restored_twin(counters, self.target, source, done.revision)
+                record_restored_shared_content(counters, self.target, source, done.revision)
         return failed
 
     def _delete_object(self, bucket: Bucket, key: str) -> Failed | None:
@@ -389,7 +393,7 @@ class JobStepApplier:
 def rename_prefix(counters: Counters, space: int, command: RenamePrefix) -> Result:
     """Rename all keys under a prefix atomically: either all keys are renamed, or none."""
     scope, before = command.scope, counters.revision(space)
-    if (reason := invalid_scope(scope) if scope.kind == "rename" else "this is no rename") is not None:
+    if (reason := invalid_job_scope_reason(scope) if scope.kind == "rename" else "this is no rename") is not None:
         return refused("InvalidArgument", reason)
     with with_undo_log(counters) as log:
         counts = _rename_all_keys(counters, space, command)
@@ -408,14 +412,16 @@ def _rename_all_keys(counters: Counters, space: int, command: RenamePrefix) -> C
     steps = JobStepApplier.for_scope(counters, space, scope, command.owner)
     if isinstance(steps, Failed):
         return steps
-    page = read_job_page(scope, *steps.views(), "")
+    page = read_job_page(scope, *steps.source_and_target_views(), "")
     if page.until is not None or not command.steps or tuple(pair.step for pair in page.pairs) != command.steps:
         return Failed("unavailable", "SourceChanged", "the keys have just been changed; try again")
     source, target = counters.bucket(scope.bucket), counters.bucket(scope.to_bucket)
     assert source is not None, "the steps have found it"
     assert target is not None, "the steps have found it"
     for step in command.steps:
-        failed = check_prefix_not_busy(source, step.key) or check_prefix_not_busy(target, scope.target_key(step.key))
+        failed = check_key_not_reserved_by_job(source, step.key) or check_key_not_reserved_by_job(
+            target, scope.target_key(step.key)
+        )
         if (failed := failed or steps.apply_step(step, counts)) is not None:
             return replace(failed, detail={"key": step.key})
     return counts

@@ -30,7 +30,7 @@ def check_named_key_usable(counters: Counters, encryption: Encryption | None) ->
         return refused("NoSuchNamedKey", f"the key {wrapped.name[:200]!r} has been removed")
     if not key.enabled:
         return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
-    if key.wrapping_version(wrapped) is None:
+    if key.version_that_wrapped_key(wrapped) is None:
         return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has been rotated meanwhile; try again")
     return None
 

@@ -31,7 +31,7 @@ HOLDER_BYTES_MAX = 255
 """The maximum length of a lease holder's name in UTF-8. It is far longer than the name of a node."""
 
 
-class WithEpoch(Protocol):
+class CommandWithLeaseEpoch(Protocol):
     """A steward's command, which carries the epoch of the steward's lease as its fencing token."""
 
     @property
@@ -49,7 +49,7 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
     """
     if (failed := invalid_steward_name(command.holder)) is not None:
         return failed
-    if _has_unexpired_shares(counters):
+    if _has_unexpired_work_assignments(counters):
         message = f"{read_lease(counters).holder} has the latest lease; only a steward that knows level 4 gets the next"
         return refused("StewardshipHeld", message)
     return grant_lease(counters, command.holder, command.epoch)
@@ -85,7 +85,9 @@ def is_lease_unexpired(counters: Counters, renewed_ms: int) -> bool:
     return counters.state.state_time_ms - renewed_ms < STEWARD_LEASE_MS
 
 
-def fenced_by_lease[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
+def fenced_by_lease[C: CommandWithLeaseEpoch](
+    apply: Callable[[Counters, int, C], Result],
+) -> Callable[[Counters, int, C], Result]:
     """Wrap a command handler so that a command with an outdated lease epoch fails with StaleSteward."""
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
@@ -102,7 +104,7 @@ def read_lease(counters: Counters) -> LeaseRow:
     return LeaseRow() if row is None else _decode(row)
 
 
-def _has_unexpired_shares(counters: Counters) -> bool:
+def _has_unexpired_work_assignments(counters: Counters) -> bool:
     return any(is_lease_unexpired(counters, one.renewed_ms) for one in read_steward_shares(counters.rows).held)
 
 

@@ -30,7 +30,7 @@ from metaraft.protocol.commands.lifecycle import (
     RestoreObject,
     ScanStep,
     SetLifecycle,
-    is_colder,
+    is_colder_storage_class,
     slice_of_scan_range,
 )
 from metaraft.protocol.commands.objects import DeleteObject
@@ -98,7 +98,7 @@ def drop_lifecycle(counters: Counters, bucket: Bucket) -> None:
             counters.rows.delete(bucket_key(bucket.space, bucket.bucket_id, kind))
 
 
-def apply_expiries(counters: Counters, bucket: Bucket, command: ApplyExpiries) -> Result:
+def apply_lifecycle_actions(counters: Counters, bucket: Bucket, command: ApplyExpiries) -> Result:
     """Apply the expirations and transitions whose conditions still hold, and add them to the scan's counts."""
     if len(command.expiries) > EXPIRIES_MAX:
         return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
@@ -110,7 +110,9 @@ def apply_expiries(counters: Counters, bucket: Bucket, command: ApplyExpiries) -
         counters, bucket, command.range_number, command
     ):
         return refused("RulesChanged", "this range of the scan has ended, or belongs to another steward")
-    applied = [one for one in command.expiries if _is_due(counters, one) and _apply_expiry(counters, bucket, one)]
+    applied = [
+        one for one in command.expiries if _is_due(counters, one) and _apply_lifecycle_action(counters, bucket, one)
+    ]
     moved = sum(bool(one.storage_class) for one in applied)
     done = ExpiriesApplied(len(applied) - moved, len(command.expiries) - len(applied), moved)
     _record_scan_progress(counters, bucket, done, command.step, command.range_number)
@@ -143,7 +145,7 @@ def restore_object(counters: Counters, bucket: Bucket, command: RestoreObject) -
     return ObjectRestored(until_ms, was_readable)
 
 
-def _apply_expiry(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
+def _apply_lifecycle_action(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
     """Apply one lifecycle action if its conditions still hold. Returns whether the action was applied."""
     if expiry.action == "upload":
         upload = find_upload(counters, bucket, expiry.key, expiry.upload_id)
@@ -181,7 +183,7 @@ def _transition_version(counters: Counters, location: ObjectLocation, found: Ver
     bucket, storage_class = location.bucket, resolve_storage_class(counters, name)
     if isinstance(storage_class, Failed) or found.is_marker or check_feed_not_full(counters, bucket) is not None:
         return False
-    if not is_colder(name, storage_class_name(found.version)):
+    if not is_colder_storage_class(name, storage_class_name(found.version)):
         return False
     counters.next_revision(bucket.space)
     moved = change_storage_class(counters, bucket, found.row_key, found.version, storage_class)

@@ -67,7 +67,9 @@ def lock_for_new_version(state: State, bucket: Bucket, requested: Lock | None) -
         or (requested is not None and requested.retention is not None)
     ):
         return requested
-    return Lock(bucket.lock.default.retention_from(state.date_ms), None if requested is None else requested.hold)
+    return Lock(
+        bucket.lock.default.retention_starting_at_time(state.date_ms), None if requested is None else requested.hold
+    )
 
 
 def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:

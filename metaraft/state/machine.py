@@ -28,12 +28,12 @@ from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.envelope import Batch, DecodedBatch, Envelope
 from metaraft.protocol.iam import commands as access
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.replication import LINK_VERIFICATION_LEVEL
 from metaraft.protocol.results import Failed, GarbageMarked, ReferencesReleased, Result, refused
 from metaraft.raft.log import BrokenInvariant
-from metaraft.raft.membership import Membership, decode_change
+from metaraft.raft.membership import Membership, decode_membership_change
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.pause import PAUSE_KEY, is_paused
 from metaraft.rows.results import CommandResultStore
@@ -72,18 +72,23 @@ from metaraft.state import (
     trash,
     uploads,
 )
-from metaraft.state.bucket_snapshots.history import set_history
-from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_schedules
+from metaraft.state.bucket_snapshots.history import set_history_period
+from metaraft.state.bucket_snapshots.snapshots import add_snapshot, remove_snapshot, set_snapshot_schedules
 from metaraft.state.bucket_snapshots.trimming import erase_key_from_snapshots, maintain_snapshots
-from metaraft.state.classes import add_class, remove_class, set_class_disks
+from metaraft.state.classes import add_storage_class, remove_storage_class, set_storage_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
-from metaraft.state.iam.changes import changed_subjects
+from metaraft.state.iam.changes import subjects_with_changed_access
 from metaraft.state.jobs import advance_job, rename_prefix, set_job_state, start_job
 from metaraft.state.lease import fenced_by_lease
-from metaraft.state.node_keys import set_host_state, set_key_registry, set_shared_files
-from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, renew_share, reserve_rate_limit_time
+from metaraft.state.node_keys import record_applied_shared_files, set_key_registry, set_shared_files
+from metaraft.state.slices import (
+    fenced_by_lease_or_share,
+    fenced_by_work_share,
+    renew_lease_and_work_share,
+    reserve_rate_limit_time,
+)
 from metaraft.state.transactions import apply_transaction, check_object_condition, rename_object
 
 RESULT_KEPT_MS = 60_000
@@ -124,9 +129,11 @@ def _apply_no_op(counters: Counters, space: int, _command: commands.steward.Touc
     return Done(counters.revision(space))
 
 
-def _apply_fenced_expiries(counters: Counters, space: int, command: commands.lifecycle.ApplyExpiries) -> Result:
-    fence = fenced_by_lease if command.range_number is None else fenced_by_share
-    return fence(_with_bucket_lookup(lifecycle.apply_expiries))(counters, space, command)
+def _apply_fenced_lifecycle_actions(
+    counters: Counters, space: int, command: commands.lifecycle.ApplyExpiries
+) -> Result:
+    fence = fenced_by_lease if command.range_number is None else fenced_by_work_share
+    return fence(_with_bucket_lookup(lifecycle.apply_lifecycle_actions))(counters, space, command)
 
 
 def _raise_feature_level(counters: Counters, space: int, command: commands.steward.RaiseLevel) -> Result:
@@ -141,11 +148,11 @@ def _raise_feature_level(counters: Counters, space: int, command: commands.stewa
         counters.state.level = command.level
         counters.bump_access_revision()
         if command.level == LINK_VERIFICATION_LEVEL:
-            replication_verification.verify_earlier_replicas(counters, space)
+            replication_verification.verify_replicas_after_upgrade(counters, space)
     return Done(counters.revision(space))
 
 
-def _confirm_clock(counters: Counters, space: int, command: commands.steward.ConfirmClock) -> Result:
+def _confirm_wall_clock(counters: Counters, space: int, command: commands.steward.ConfirmClock) -> Result:
     clock = counters.state.clock
     if clock is None or abs(clock.wall_ms - command.wall_ms) > TOLERANCE_MS:
         return refused("ClockChanged", "the leader's clock does not show the time that was confirmed; check all clocks")
@@ -181,20 +188,20 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.DeleteBucket: buckets.delete_bucket,
     commands.buckets.SetVersioning: _with_bucket_lookup(buckets.set_versioning),
     commands.buckets.SetCompression: _with_bucket_lookup(buckets.set_compression),
-    commands.buckets.SetScheme: _with_bucket_lookup(buckets.set_scheme),
+    commands.buckets.SetScheme: _with_bucket_lookup(buckets.set_redundancy_scheme),
     commands.buckets.SetBucketEncryption: _with_bucket_lookup(buckets.set_bucket_encryption),
     commands.buckets.SetBucketSetting: _with_bucket_lookup(buckets.set_bucket_setting),
     commands.quotas.SetQuota: quotas.set_quota,
-    commands.quotas.SetRateLimits: rates.set_rates,
+    commands.quotas.SetRateLimits: rates.set_rate_limits,
     commands.sign_outs.SignOut: sign_outs.sign_out,
-    commands.classes.AddClass: add_class,
-    commands.classes.SetClassDisks: set_class_disks,
-    commands.classes.RemoveClass: remove_class,
+    commands.classes.AddClass: add_storage_class,
+    commands.classes.SetClassDisks: set_storage_class_disks,
+    commands.classes.RemoveClass: remove_storage_class,
     commands.targets.SetTarget: targets.set_target,
     commands.targets.RemoveTarget: targets.remove_target,
     commands.node_keys.SetRegistry: set_key_registry,
     commands.node_keys.SetSharedFiles: set_shared_files,
-    commands.node_keys.SetHostState: set_host_state,
+    commands.node_keys.SetHostState: record_applied_shared_files,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _with_bucket_lookup(objects.delete_object),
@@ -204,7 +211,7 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.transactions.Transact: partial(apply_transaction, _dispatch_command),
     commands.transactions.CheckObject: check_object_condition,
     commands.transactions.RenameObject: _with_bucket_lookup(rename_object),
-    commands.locks.SetBucketLock: _with_bucket_lookup(buckets.set_bucket_lock),
+    commands.locks.SetBucketLock: _with_bucket_lookup(buckets.set_bucket_object_lock),
     commands.locks.SetRetention: _with_bucket_lookup(objects.set_retention),
     commands.locks.SetLegalHold: _with_bucket_lookup(objects.set_legal_hold),
     commands.uploads.CreateUpload: uploads.create_upload,
@@ -214,11 +221,11 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.AbortUpload: fenced_by_lease(_with_bucket_lookup(uploads.abort_upload)),
     commands.lifecycle.RestoreObject: _with_bucket_lookup(lifecycle.restore_object),
     commands.lifecycle.SetLifecycle: _with_bucket_lookup(lifecycle.set_lifecycle),
-    commands.lifecycle.ApplyExpiries: _apply_fenced_expiries,
+    commands.lifecycle.ApplyExpiries: _apply_fenced_lifecycle_actions,
     commands.inventory.SetInventory: _with_bucket_lookup(inventory.set_inventory),
-    commands.inventory.StartInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.start_report)),
-    commands.inventory.AdvanceInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.advance_report)),
-    commands.inventory.FinishInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.finish_report)),
+    commands.inventory.StartInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.start_inventory_report)),
+    commands.inventory.AdvanceInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.advance_inventory_report)),
+    commands.inventory.FinishInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.finish_inventory_report)),
     commands.inventory.FailInventoryReport: fenced_by_lease(_with_bucket_lookup(inventory.record_report_failure)),
     commands.jobs.StartJob: start_job,
     commands.jobs.AdvanceJob: fenced_by_lease(advance_job),
@@ -226,19 +233,21 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.jobs.RenamePrefix: rename_prefix,
     commands.bucket_snapshots.AddSnapshot: _with_bucket_lookup(add_snapshot),
     commands.bucket_snapshots.RemoveSnapshot: _with_bucket_lookup(remove_snapshot),
-    commands.bucket_snapshots.SetHistory: _with_bucket_lookup(set_history),
-    commands.bucket_snapshots.SetSchedules: _with_bucket_lookup(set_schedules),
+    commands.bucket_snapshots.SetHistory: _with_bucket_lookup(set_history_period),
+    commands.bucket_snapshots.SetSchedules: _with_bucket_lookup(set_snapshot_schedules),
     commands.bucket_snapshots.EraseKey: _with_bucket_lookup(erase_key_from_snapshots),
     commands.bucket_snapshots.MaintainSnapshots: fenced_by_lease(_with_bucket_lookup(maintain_snapshots)),
     commands.replication.SetReplication: _with_bucket_lookup(replication.set_replication),
-    commands.replication.AdvanceLink: fenced_by_share(replication.advance_link),
-    commands.replication.RecordDelivery: fenced_by_share(replication.record_delivery),
-    commands.replication.RecordDeliveries: fenced_by_share(replication.record_deliveries),
-    commands.replication.RecordLinkError: fenced_by_share(replication.record_link_error),
-    commands.replication.RequestLinkCheck: _with_bucket_lookup(replication.request_link_checks),
-    commands.replication.RecordLinkChecked: fenced_by_share(replication_verification.record_link_checked),
-    commands.replication.VerifyLinks: _with_bucket_lookup(replication_verification.verify_links),
-    commands.replication.RecordVerificationStep: fenced_by_share(replication_verification.record_verification_step),
+    commands.replication.AdvanceLink: fenced_by_work_share(replication.run_link_background_batch),
+    commands.replication.RecordDelivery: fenced_by_work_share(replication.record_replication_attempt),
+    commands.replication.RecordDeliveries: fenced_by_work_share(replication.record_replication_attempts),
+    commands.replication.RecordLinkError: fenced_by_work_share(replication.record_link_error),
+    commands.replication.RequestLinkCheck: _with_bucket_lookup(replication.request_replication_target_checks),
+    commands.replication.RecordLinkChecked: fenced_by_work_share(replication_verification.record_link_checked),
+    commands.replication.VerifyLinks: _with_bucket_lookup(replication_verification.start_or_cancel_link_verification),
+    commands.replication.RecordVerificationStep: fenced_by_work_share(
+        replication_verification.record_verification_step
+    ),
     commands.replication.RequeueKey: replication.requeue_newest_version,
     commands.named_keys.AddNamedKey: named_keys.add_named_key,
     commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
@@ -246,37 +255,37 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.named_keys.ResealNamedKey: named_keys.reseal_named_key,
     commands.named_keys.RemoveNamedKey: named_keys.remove_named_key,
     commands.backups.StartBackup: backups.start_backup,
-    commands.backups.ReportBackup: backups.report_backup,
+    commands.backups.ReportBackup: backups.record_backup_progress,
     commands.backups.SetBackupSchedule: backups.set_backup_schedule,
     commands.backups.RecordBackupCleanupError: backups.record_backup_cleanup_error,
     commands.backups.ForgetBackup: backups.forget_last_good_backup,
     commands.edges.AddEdge: edges.add_edge,
     commands.edges.RemoveEdge: edges.remove_edge,
     commands.edges.ReportEdge: edges.record_edge_report,
-    commands.edges.SetCaching: _with_bucket_lookup(edges.set_caching),
+    commands.edges.SetCaching: _with_bucket_lookup(edges.set_bucket_caching),
     commands.feeds.SwitchFeed: _with_bucket_lookup(subscriptions.enable_or_disable_feed),
     commands.feeds.SetSubscriptions: _with_bucket_lookup(subscriptions.set_subscriptions),
     commands.feeds.RemoveSubscription: subscriptions.remove_subscription,
-    commands.feeds.ReplayChanges: subscriptions.replay_changes,
-    commands.feeds.SkipChanges: subscriptions.skip_changes,
+    commands.feeds.ReplayChanges: subscriptions.replay_feed_changes,
+    commands.feeds.SkipChanges: subscriptions.skip_feed_changes,
     commands.feeds.ReportProgress: fenced_by_lease(subscriptions.record_subscription_progress),
     commands.feeds.TrimFeed: fenced_by_lease(trimming.trim_feed),
-    commands.named_keys.RewrapKeys: fenced_by_lease(rewrapping.rewrap_keys),
+    commands.named_keys.RewrapKeys: fenced_by_lease(rewrapping.rewrap_data_keys),
     commands.named_keys.SetObjectKey: _with_bucket_lookup(rewrapping.change_object_named_key),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
-    access.JoinAccount: users.join_account,
+    access.JoinAccount: users.move_root_user_into_account,
     access.CreateUser: users.create_user,
     access.AddAccessKey: access_keys.add_access_key,
     access.RemoveAccessKey: access_keys.remove_access_key,
     access.ChangeAccessKey: access_keys.change_access_key,
-    access.ReportKeyUse: access_keys.record_key_use,
+    access.ReportKeyUse: access_keys.record_access_key_last_use,
     access.ReplaceSealedSecrets: access_keys.replace_sealed_secrets,
     access.CreateGroup: entities.create_group,
     access.CreateRole: entities.create_role,
     access.CreatePolicy: entities.create_policy,
-    access.CreateProfile: entities.create_profile,
-    access.SetProfileRole: entities.set_profile_role,
+    access.CreateProfile: entities.create_instance_profile,
+    access.SetProfileRole: entities.set_instance_profile_role,
     access.DeleteEntity: entities.delete_entity,
     access.RenameEntity: entities.rename_entity,
     access.ChangeRole: entities.change_role,
@@ -294,24 +303,24 @@ _COMMAND_HANDLERS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.disks.RemoveDisk: disks.remove_disk,
     commands.disks.RecordDiskDown: fenced_by_lease(disks.record_disk_down),
     commands.steward.ReportRepair: fenced_by_lease(disks.record_repair_progress),
-    commands.steward.ReportSlices: fenced_by_share(scans.record_slice_scans),
+    commands.steward.ReportSlices: fenced_by_work_share(scans.record_slice_scans),
     commands.steward.RecordUnderReplicated: fenced_by_lease(disks.record_replica_scan_result),
-    commands.chunks.AddHolders: chunks.add_holders,
+    commands.chunks.AddHolders: chunks.add_chunk_holders,
     commands.chunks.DropSurplusReplicas: fenced_by_lease_or_share(chunks.drop_surplus_replicas),
     commands.chunks.DropGarbage: fenced_by_lease(chunks.drop_garbage_holders),
-    commands.chunks.DropHolder: fenced_by_lease(chunks.drop_holder),
+    commands.chunks.DropHolder: fenced_by_lease(chunks.drop_chunk_holder),
     commands.chunks.ReleaseChunkReferences: fenced_by_lease(trash.process_trash),
-    commands.chunks.ConvertChunks: fenced_by_lease(conversion.convert_batch),
+    commands.chunks.ConvertChunks: fenced_by_lease(conversion.convert_batch_to_bucket_scheme),
     commands.rewrites.EncryptExisting: _with_bucket_lookup(buckets.start_encrypting_existing_versions),
-    commands.rewrites.StagePart: fenced_by_share(_with_bucket_lookup(rewrites.stage_rewritten_part)),
-    commands.rewrites.Rewrite: fenced_by_share(_with_bucket_lookup(rewrites.commit_rewrite)),
-    commands.rewrites.RecordRewriteError: fenced_by_share(_with_bucket_lookup(rewrites.record_rewrite_error)),
+    commands.rewrites.StagePart: fenced_by_work_share(_with_bucket_lookup(rewrites.stage_rewritten_part)),
+    commands.rewrites.Rewrite: fenced_by_work_share(_with_bucket_lookup(rewrites.commit_rewrite)),
+    commands.rewrites.RecordRewriteError: fenced_by_work_share(_with_bucket_lookup(rewrites.record_rewrite_error)),
     commands.chunks.MarkGarbage: fenced_by_lease(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
-    commands.steward.RenewShare: renew_share,
-    commands.steward.ReserveRateLimitTime: fenced_by_share(reserve_rate_limit_time),
+    commands.steward.RenewShare: renew_lease_and_work_share,
+    commands.steward.ReserveRateLimitTime: fenced_by_work_share(reserve_rate_limit_time),
     commands.steward.RaiseLevel: _raise_feature_level,
-    commands.steward.ConfirmClock: _confirm_clock,
+    commands.steward.ConfirmClock: _confirm_wall_clock,
     commands.steward.ResumeCluster: _resume_paused_cluster,
     commands.steward.Touch: _apply_no_op,
 }
@@ -428,14 +437,14 @@ class Machine:
             )
             if batch.reading.ends_pause and state.level >= 4:
                 state.clock = state.clock.with_downtime_counted()
-        self.results.delete_expired(state)
+        self.results.delete_expired_results(state)
         kept: dict[bytes, bytes] = {}  # new command results, keyed by idempotency key
         expiry_ms = 0
         results = []
         for envelope in batch.envelopes:
             encoded = kept.get(envelope.key) or self.results.find_result(envelope.key, self._counters.state)
             if encoded is None:
-                result, keep = self._execute(envelope)
+                result, keep = self._execute_command(envelope)
                 encoded = encode_row(result)
                 if keep:
                     kept[envelope.key] = encoded
@@ -445,14 +454,14 @@ class Machine:
             self.results.store_results(kept, expiry_ms + RESULT_KEPT_MS, self._counters.state)
         return results
 
-    def change_members(self, index: int, entry: bytes, initial: Membership) -> None:
+    def apply_membership_change(self, index: int, entry: bytes, initial: Membership) -> None:
         """Apply the membership change in the log entry `index`. Without a MEMBERSHIP row, the change applies to
         `initial`.
 
         Raises UnknownMeaning if the entry cannot be decoded.
         """
         try:
-            change = decode_change(entry)
+            change = decode_membership_change(entry)
         except BrokenInvariant as error:
             raise UnknownMeaning(str(error)) from error
         members = read_membership(self._rows) or initial
@@ -463,7 +472,7 @@ class Machine:
         self.results.flush()
         self._counters.flush()
 
-    def _execute(self, envelope: Envelope) -> tuple[Result, bool]:
+    def _execute_command(self, envelope: Envelope) -> tuple[Result, bool]:
         """Execute a command. Returns its result, and whether the result must be stored for retries."""
         counters = self._counters
         state = counters.state
@@ -476,7 +485,9 @@ class Machine:
             return _invalid_envelope_error(state, envelope), False
         since, changes = envelope.access_revision, counters.access_changes
         same_rules = (
-            not since or since == changes.revision or changes.are_unchanged_since(envelope.access_subjects, since)
+            not since
+            or since == changes.revision
+            or changes.are_rules_unchanged_since_revision(envelope.access_subjects, since)
         )
         for name, bucket_id in envelope.buckets if same_rules or state.level < 3 else ():
             bucket = counters.bucket(name)
@@ -490,7 +501,7 @@ class Machine:
         command = envelope.command
         # Only a safeguard: a leader that knows which feature level the command needs refuses such a command before it
         # enters the log.
-        if not self._has_checked_versions and (needed := required_level(command)) > envelope.version:
+        if not self._has_checked_versions and (needed := required_feature_level(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope
         result = _COMMAND_HANDLERS[type(command)](counters, envelope.space, command)
@@ -498,5 +509,5 @@ class Machine:
             counters, command, result
         )
         if counters.state.access_revision != counters.access_changes.revision:
-            counters.record_access_changes(changed_subjects(command))
+            counters.record_access_changes(subjects_with_changed_access(command))
         return result, type(result) is not Failed or result.kind != "unavailable"

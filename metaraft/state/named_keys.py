@@ -28,7 +28,7 @@ from metaraft.protocol.commands.named_keys import (
 from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID_PATTERN, NamedKey, invalid_key_name_message
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.named_keys import find_named_key, key_uses, named_key_row_key, named_key_rows
+from metaraft.rows.named_keys import find_named_key, named_key_row_key, named_key_rows, named_key_use_counts
 from metaraft.state.counters import Counters
 
 
@@ -66,7 +66,7 @@ def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) ->
         return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
     if (command.key_id, command.version.number) != (key.key_id, key.versions[0].number + 1):
         return _key_changed_error(key)
-    used = {use.version for use in key_uses(counters.rows, key)}
+    used = {use.version for use in named_key_use_counts(counters.rows, key)}
     versions = (command.version, key.versions[0], *(old for old in key.versions[1:] if old.number in used))
     if len(versions) > KEY_VERSIONS_MAX:
         message = f"objects use {len(used)} versions of the key {key.name!r}; wait until they are rewrapped"
@@ -94,7 +94,7 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
         return _no_such_key(command.name)
     if key.name == DEFAULT_KEY:
         return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} cannot be removed; it can be rotated")
-    uses = key_uses(counters.rows, key)
+    uses = named_key_use_counts(counters.rows, key)
     if any(use.held or use.until_ms > counters.state.passed_ms for use in uses):
         return refused("ObjectLocked", f"versions under a retention or a legal hold use the key {key.name!r}")
     if uses and not command.in_use:

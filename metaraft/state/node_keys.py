@@ -10,7 +10,7 @@ from metaraft.rows.node_keys import (
     SHARED_FILES_KEY,
     host_state_key,
     host_states,
-    read_registry,
+    read_node_key_registry,
     read_shared_files,
 )
 from metaraft.state.counters import Counters
@@ -25,7 +25,7 @@ _TRUST_CHANGED_ERROR = refused(
 
 def set_key_registry(counters: Counters, space: int, command: SetRegistry) -> Result:
     """Replace the registry of the nodes' public keys, if it has not changed since the sender read it."""
-    before, registry = read_registry(counters.rows), command.registry
+    before, registry = read_node_key_registry(counters.rows), command.registry
     if registry.revision != before.revision + 1:
         return _TRUST_CHANGED_ERROR
     if before.enforced and not registry.enforced:
@@ -40,7 +40,7 @@ def set_key_registry(counters: Counters, space: int, command: SetRegistry) -> Re
         if state.recipient not in recipients:
             counters.rows.delete(host_state_key(state.recipient))
     counters.rows.put(REGISTRY_KEY, encode_row(registry))
-    return _record_host_change(counters, space)
+    return _increment_host_change_count(counters, space)
 
 
 def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) -> Result:
@@ -54,21 +54,21 @@ def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) ->
     ).revision + 1 or files.wrapped.keys() != _recipient_public_keys(counters):
         return _TRUST_CHANGED_ERROR
     counters.rows.put(SHARED_FILES_KEY, encode_row(files))
-    return _record_host_change(counters, space)
+    return _increment_host_change_count(counters, space)
 
 
-def set_host_state(counters: Counters, space: int, command: SetHostState) -> Result:
+def record_applied_shared_files(counters: Counters, space: int, command: SetHostState) -> Result:
     """Record which shared files a host has applied."""
     if command.state.recipient not in _recipient_public_keys(counters):
         return _TRUST_CHANGED_ERROR
     counters.rows.put(host_state_key(command.state.recipient), encode_row(command.state))
-    return _record_host_change(counters, space)
+    return _increment_host_change_count(counters, space)
 
 
-def _record_host_change(counters: Counters, space: int) -> Done:
+def _increment_host_change_count(counters: Counters, space: int) -> Done:
     counters.state.host_changes += 1
     return Done(counters.next_revision(space))
 
 
 def _recipient_public_keys(counters: Counters) -> set[bytes]:
-    return {entry.key.public for entry in read_registry(counters.rows).recipients}
+    return {entry.key.public for entry in read_node_key_registry(counters.rows).recipients}

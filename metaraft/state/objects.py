@@ -28,16 +28,16 @@ from metaraft.protocol.commands.objects import (
     SetTags,
 )
 from metaraft.protocol.conditions import NO_CONDITION, check_condition
-from metaraft.protocol.envelope import ObjectName, access_attributes
+from metaraft.protocol.envelope import ObjectName, authorization_attributes
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import AssembledBody, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import find_part, is_converting
+from metaraft.rows.lookups import find_part, has_pending_conversion
 from metaraft.rows.schema import object_key_of
-from metaraft.state.bucket_snapshots.preserving import preserve_attributes
+from metaraft.state.bucket_snapshots.preserving import preserve_tags_acl_and_lock
 from metaraft.state.classes import resolve_storage_class
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import check_feed_not_full, record_version_changed
@@ -46,23 +46,23 @@ from metaraft.state.locks import check_retention_not_weakened, invalid_lock, loc
 from metaraft.state.originals import resolve_imported_version_identity
 from metaraft.state.references import (
     check_shared_chunks_durable,
-    plan_copied_references,
-    plan_new_references,
-    write_references,
+    plan_copied_chunk_references,
+    plan_new_chunk_references,
+    write_chunk_references,
 )
 from metaraft.state.replication_backlog import (
     check_replica_not_superseded,
     replicate_version_change,
     replication_state_for_origin,
 )
-from metaraft.state.trash import share_upload_parts
+from metaraft.state.trash import add_reference_to_upload_parts
 from metaraft.state.versions import (
     ObjectLocation,
     VersionRow,
     add_version,
     check_can_add_version,
     check_encryption_allowed,
-    check_prefix_not_busy,
+    check_key_not_reserved_by_job,
     creates_null_version,
     find_copy_source,
     find_readable_version,
@@ -72,7 +72,7 @@ from metaraft.state.versions import (
     locate_object,
     make_object_result,
     newest_version,
-    properties_for_conditions,
+    properties_for_preconditions,
     remove_version,
     resolve_write_location,
 )
@@ -86,7 +86,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     storage_class = resolve_storage_class(counters, command.storage_class) if command.storage_class else None
     if type(storage_class) is Failed:
         return storage_class
-    reason = _invalid_body(command)
+    reason = _invalid_body_reason(command)
     if reason is not None:
         return refused("BadBody", reason)
     newest = newest_version(counters, location)
@@ -102,7 +102,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         (origin and check_replica_not_superseded(origin, newest and newest.version))
         or (
             command.condition != NO_CONDITION
-            and check_condition(command.condition, properties_for_conditions(newest), command.key)
+            and check_condition(command.condition, properties_for_preconditions(newest), command.key)
         )
         or check_can_add_version(counters, location, newest, command.size, original)
         or (bucket.encryption and check_encryption_allowed(bucket, command.encryption))
@@ -110,10 +110,10 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     if failed:
         return failed
     if type(command.body) is Parts:
-        changes = plan_new_references(counters, space, bucket.scheme, command.body.parts, command.chunks)
+        changes = plan_new_chunk_references(counters, space, bucket.scheme, command.body.parts, command.chunks)
         if type(changes) is Failed:
             return changes
-        write_references(counters, space, changes)
+        write_chunk_references(counters, space, changes)
     version = Version(  # positional arguments for speed: each keyword would need a search of the field names
         counters.next_revision(space),
         counters.state.date_ms,
@@ -136,7 +136,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     return add_version(counters, location, newest, version, original=original)
 
 
-def _invalid_body(command: PutObject) -> str | None:
+def _invalid_body_reason(command: PutObject) -> str | None:
     body, size = command.body, command.size
     pieces: tuple[Inline | Part, ...]
     if type(body) is Inline:
@@ -146,7 +146,7 @@ def _invalid_body(command: PutObject) -> str | None:
     elif type(body) is Parts:
         pieces, total = body.parts, 0
         for part in body.parts:
-            if (reason := invalid_part(part)) is not None:
+            if (reason := invalid_part_reason(part)) is not None:
                 return reason
             total += part.size
         if total != size:
@@ -161,7 +161,7 @@ def _invalid_body(command: PutObject) -> str | None:
     return None
 
 
-def invalid_part(part: Part) -> str | None:
+def invalid_part_reason(part: Part) -> str | None:
     """Return the reason why the chunk references of a part are inconsistent, or None if they are valid."""
     total = 0
     for ref in part.chunks:
@@ -193,16 +193,16 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return origin
     source_bucket, found = origin
     source = found.version
-    failed = check_condition(command.source_condition, properties_for_conditions(found), command.source_key)
+    failed = check_condition(command.source_condition, properties_for_preconditions(found), command.source_key)
     if failed is None and command.source_revision is not None:
-        failed = check_source_unchanged(source, command.source_revision)
+        failed = check_copy_source_unchanged(source, command.source_revision)
     if failed is None and (source.encryption is None) != (command.encryption is None):
         failed = Failed("unavailable", "SourceChanged", "the source has been encrypted since it was read")
     if failed is not None:
         return failed
     newest = newest_version(counters, location)
     failed = check_condition(
-        command.condition, properties_for_conditions(newest), command.key
+        command.condition, properties_for_preconditions(newest), command.key
     ) or check_can_add_version(counters, location, newest, source.size)
     failed = failed or check_encryption_allowed(location.bucket, command.encryption)
     failed = failed or check_shared_chunks_durable(
@@ -210,7 +210,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     )
     if failed is not None:
         return failed
-    changes = plan_copied_references(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
+    changes = plan_copied_chunk_references(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
     replaced = command.replace or (source.content_type, source.headers, source.user_metadata)
     # Every field is listed explicitly, so that a copy never inherits a field that is added to `Version` later.
     version = Version(
@@ -233,11 +233,13 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         encryption=command.encryption,
         storage_class=storage_class,
     )
-    write_references(counters, space, changes)
+    write_chunk_references(counters, space, changes)
     if isinstance(source.body, AssembledBody):
-        share_upload_parts(counters, space, source.body.upload_id, source_bucket, location.bucket)
-    is_alike = storage_goal(source_bucket, source).scheme == storage_goal(location.bucket, version).scheme
-    converted = is_alike and not source.ended and not is_converting(counters.rows, source_bucket)
+        add_reference_to_upload_parts(counters, space, source.body.upload_id, source_bucket, location.bucket)
+    is_alike = (
+        target_storage_format(source_bucket, source).scheme == target_storage_format(location.bucket, version).scheme
+    )
+    converted = is_alike and not source.ended and not has_pending_conversion(counters.rows, source_bucket)
     return add_version(counters, location, newest, version, converted=converted)
 
 
@@ -252,7 +254,7 @@ def iter_body_parts(counters: Counters, space: int, body: Body) -> Iterator[Part
             yield part
 
 
-def check_source_unchanged(source: Version, revision: int) -> Failed | None:
+def check_copy_source_unchanged(source: Version, revision: int) -> Failed | None:
     """Return the error SourceChanged if the source of a copy is not the version that the client has read, or None."""
     if source.revision == revision:
         return None
@@ -269,7 +271,7 @@ def delete_object(
     """
     failed = invalid_owner(command.owner)
     if bucket.feed or bucket.busy:
-        failed = failed or check_feed_not_full(counters, bucket) or check_prefix_not_busy(bucket, command.key)
+        failed = failed or check_feed_not_full(counters, bucket) or check_key_not_reserved_by_job(bucket, command.key)
     if failed is not None:
         return failed
     which = command.which
@@ -287,7 +289,7 @@ def delete_object(
             original = admitted
     failed = check_replica_not_superseded(command.origin, newest and newest.version) if command.origin else None
     if command.condition != NO_CONDITION:
-        failed = failed or check_condition(command.condition, properties_for_conditions(found), command.key)
+        failed = failed or check_condition(command.condition, properties_for_preconditions(found), command.key)
     if failed is not None:
         return failed
     now = counters.state.date_ms
@@ -366,19 +368,19 @@ def _add_delete_marker(
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
     """Replace the tags of an object version. The version keeps its metadata revision."""
-    found = check_prefix_not_busy(bucket, command.key) or find_readable_version(
+    found = check_key_not_reserved_by_job(bucket, command.key) or find_readable_version(
         counters, bucket, command.key, command.which
     )
     if type(found) is Failed:
         return found
-    failed = check_condition(command.condition, properties_for_conditions(found), command.key)
+    failed = check_condition(command.condition, properties_for_preconditions(found), command.key)
     version = msgspec.structs.replace(found.version, tags=command.tags)
     return failed or _update_version_attributes(counters, bucket, found, version, command.sender_version)
 
 
 def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
     """Replace the ACL of an object version. The version keeps its metadata revision."""
-    failed = invalid_acl(command.acl) or check_prefix_not_busy(bucket, command.key)
+    failed = invalid_acl(command.acl) or check_key_not_reserved_by_job(bucket, command.key)
     found = failed or find_readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
@@ -416,7 +418,7 @@ def read_object_access(counters: Counters, name: ObjectName) -> ObjectAccess:
         return None
     newest = newest_version(counters, location)
     found = newest if name.which is None else find_specified_version(counters, location, name.which, newest)
-    return access_attributes(None if found is None else found.version)
+    return authorization_attributes(None if found is None else found.version)
 
 
 def _update_version_attributes(
@@ -424,7 +426,7 @@ def _update_version_attributes(
 ) -> Result:
     if (failed := check_feed_not_full(counters, bucket)) is not None:
         return failed
-    preserve_attributes(counters, bucket, found.row_key, found.version, counters.next_revision(bucket.space))
+    preserve_tags_acl_and_lock(counters, bucket, found.row_key, found.version, counters.next_revision(bucket.space))
     version = replicate_version_change(
         counters, bucket, object_key_of(found.row_key), found.version, version, sender_version
     )

@@ -26,7 +26,7 @@ from metaraft.state.versions import (
     VersionRow,
     find_specified_version,
     make_object_result,
-    properties_for_conditions,
+    properties_for_preconditions,
 )
 
 type SizeAndEtag = tuple[int, str] | None
@@ -63,12 +63,12 @@ def resolve_imported_version_identity(
     existing = find_specified_version(counters, location, VersionSelector.from_version_id(wanted), newest)
     if existing is None and revision_of_generated_id(bucket, wanted) <= counters.revision(bucket.space):
         return original
-    if existing is not None and newest is not None and _matches_original(existing, original, content):
+    if existing is not None and newest is not None and _matches_imported_original(existing, original, content):
         # If a replica of an older version has arrived after the existing version and hides it, the existing version
         # must be stored again, so that the older version does not stay current.
         is_hidden = existing.row_key != newest.row_key and newest.version.origin.source
         if origin is None or not (original.is_sent_again or is_hidden):
-            existed = properties_for_conditions(newest) is not None
+            existed = properties_for_preconditions(newest) is not None
             return make_object_result(existing.version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
     if origin is not None:
         return OriginalAttributes("", counters.state.date_ms, original.etag)
@@ -77,7 +77,7 @@ def resolve_imported_version_identity(
     return refused("VersionIdTaken", f"the id {wanted} belongs to another version of {location.key!r}")
 
 
-def _matches_original(existing: VersionRow, original: OriginalAttributes, content: SizeAndEtag) -> bool:
+def _matches_imported_original(existing: VersionRow, original: OriginalAttributes, content: SizeAndEtag) -> bool:
     version = existing.version
     if version.created_ms != original.created_ms or existing.is_marker != (content is None):
         return False

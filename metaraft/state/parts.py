@@ -37,22 +37,22 @@ from metaraft.rows.schema import (
     Kind,
     TrashRow,
     bucket_key,
-    invalid_object_key,
+    invalid_object_key_reason,
     part_key,
     prefix_range_end,
     upload_key,
     upload_parts_prefix,
 )
 from metaraft.state.counters import Counters, no_such_bucket
-from metaraft.state.objects import check_source_unchanged, invalid_part
+from metaraft.state.objects import check_copy_source_unchanged, invalid_part_reason
 from metaraft.state.references import (
     ChunkChange,
     check_shared_chunks_durable,
-    plan_copied_references,
-    plan_new_references,
-    write_references,
+    plan_copied_chunk_references,
+    plan_new_chunk_references,
+    write_chunk_references,
 )
-from metaraft.state.trash import add_trash
+from metaraft.state.trash import write_trash_row
 from metaraft.state.versions import find_copy_source
 
 PART_NUMBER_MAX = 10_000
@@ -77,7 +77,7 @@ class OpenUpload(msgspec.Struct, frozen=True):
 def find_upload(counters: Counters, bucket: Bucket, key: str, upload_id: bytes) -> OpenUpload | Failed:
     """Return the multipart upload in progress with this key and id, or the error NoSuchUpload if there is none."""
     encoded = key.encode()
-    if invalid_object_key(key, encoded) is None and len(upload_id) == UPLOAD_ID_BYTES:
+    if invalid_object_key_reason(key, encoded) is None and len(upload_id) == UPLOAD_ID_BYTES:
         row_key = upload_key(bucket.space, bucket.bucket_id, encoded, upload_id)
         row = counters.rows.get(row_key)
         if row is not None:
@@ -108,14 +108,14 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     if type(open_upload) is Failed:
         return open_upload
     part = command.part
-    reason = invalid_part(part)
+    reason = invalid_part_reason(part)
     if reason is not None:
         return refused("BadBody", reason)
     if bool(part.seal) != (open_upload.upload.encryption is not None):
         return refused("BadBody", "a part of an encrypted upload has a seal, and a part of a plain upload has none")
     if len(part.chunks) > PART_REFERENCES_MAX:
-        return _too_many_references()
-    changes = plan_new_references(counters, bucket.space, bucket.scheme, (part,), command.chunks)
+        return _too_many_references_error()
+    changes = plan_new_chunk_references(counters, bucket.space, bucket.scheme, (part,), command.chunks)
     if type(changes) is Failed:
         return changes
     return _write_part_rows(counters, open_upload, command.number, command.etag, part, changes)
@@ -135,7 +135,7 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     if type(origin) is Failed:
         return origin
     source = origin[1].version
-    failed = check_source_unchanged(source, command.source_revision)
+    failed = check_copy_source_unchanged(source, command.source_revision)
     if failed is not None:
         return failed
     if source.encryption is not None or open_upload.upload.encryption is not None:
@@ -143,18 +143,18 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     start, stop = command.start, command.stop
     if not 0 <= start <= stop <= source.size:
         return refused("BadBody", f"bytes {start} to {stop} are not in a version of {source.size} bytes")
-    piece = _slice_body(counters, bucket, source.body, start, stop)
+    piece = _part_from_body_range(counters, bucket, source.body, start, stop)
     if type(piece) is Failed:
         return piece
     part = msgspec.structs.replace(piece, md5=command.md5, checksums=command.checksums)
-    assert invalid_part(part) is None, "references cover all bytes of a version"
+    assert invalid_part_reason(part) is None, "references cover all bytes of a version"
     return check_shared_chunks_durable(counters, bucket, (part,)) or _write_part_rows(
         counters,
         open_upload,
         command.number,
         command.etag,
         part,
-        plan_copied_references(counters, bucket.space, (part,)),
+        plan_copied_chunk_references(counters, bucket.space, (part,)),
     )
 
 
@@ -165,11 +165,11 @@ def _find_target_upload(counters: Counters, bucket: Bucket, command: PutPart | C
     return open_upload
 
 
-def _too_many_references() -> Failed:
+def _too_many_references_error() -> Failed:
     return refused("BadBody", f"a part refers to at most {PART_REFERENCES_MAX} pieces of chunks")
 
 
-def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop: int) -> Part | Failed:
+def _part_from_body_range(counters: Counters, bucket: Bucket, body: Body, start: int, stop: int) -> Part | Failed:
     """Return a part, without checksums, that references the bytes [start, stop) of an object's body.
 
     An empty range gets the bucket's scheme.
@@ -180,7 +180,7 @@ def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop
     schemes: list[Scheme] = []
     compressed: set[bool] = set()
     for position, part in _parts_in_range(counters, bucket.space, body, start, stop):
-        chunks.extend(_clip_references(part.chunks, start - position, stop - position))
+        chunks.extend(_clip_chunk_references_to_range(part.chunks, start - position, stop - position))
         if part.scheme not in schemes:
             schemes.append(part.scheme)
         if len(schemes) > 1:
@@ -189,7 +189,7 @@ def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop
         if len(compressed) > 1:
             return refused("BadBody", "only some of the range is compressed; a part is compressed as a whole")
         if len(chunks) > PART_REFERENCES_MAX:
-            return _too_many_references()
+            return _too_many_references_error()
     return Part(stop - start, b"", tuple(chunks), schemes[0] if schemes else bucket.scheme, compressed=any(compressed))
 
 
@@ -214,7 +214,7 @@ def _parts_in_range(counters: Counters, space: int, body: Body, start: int, stop
             raise AssertionError("only bodies in chunks are sliced")
 
 
-def _clip_references(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
+def _clip_chunk_references_to_range(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
     """Yield the chunk references clipped to the bytes [start, stop). The offsets count from the first byte of the first
     reference."""
     position = 0
@@ -240,9 +240,9 @@ def _write_part_rows(
             return failed
         counters.charge_quotas(open_upload.bucket, more)
     revision = counters.next_revision(space)
-    write_references(counters, space, changes)
+    write_chunk_references(counters, space, changes)
     if replaced is not None:
-        add_trash(counters, space, revision, TrashRow(open_upload.bucket.bucket_id, upload.key, 0, (replaced,)))
+        write_trash_row(counters, space, revision, TrashRow(open_upload.bucket.bucket_id, upload.key, 0, (replaced,)))
     head = PartHead(
         number=number,
         created_ms=counters.state.date_ms,

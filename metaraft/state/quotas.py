@@ -52,7 +52,7 @@ def set_quota(counters: Counters, space: int, command: SetQuota) -> Result:
     if limit == Usage():
         rows.delete(key)
     else:
-        used = _measure_usage(counters, buckets) if before is None else before.used
+        used = _measure_quota_usage(counters, buckets) if before is None else before.used
         if isinstance(used, Failed):
             return used
         rows.put(key, encode_row(Quota(command.kind, name, limit, used)))
@@ -78,7 +78,7 @@ def _resolve_quota_scope(counters: Counters, space: int, command: SetQuota) -> t
     return key, user.name, buckets_under_quota(counters.rows, space, key)
 
 
-def _measure_usage(counters: Counters, buckets: list[Bucket]) -> Usage | Failed:
+def _measure_quota_usage(counters: Counters, buckets: list[Bucket]) -> Usage | Failed:
     counters.flush()  # writes the pending usage changes, so that the usage rows are up to date
     items = chain.from_iterable(iter_quota_usage(counters.rows, bucket) for bucket in buckets)
     used = sum_usage(islice(items, COUNTED_ROWS_MAX))

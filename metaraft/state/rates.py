@@ -13,7 +13,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.iam.writer import done_with_access_change, lookup_entity, put_entity
 
 
-def set_rates(counters: Counters, space: int, command: SetRateLimits) -> Result:
+def set_rate_limits(counters: Counters, space: int, command: SetRateLimits) -> Result:
     """Change the rate limits of a bucket or a user."""
     if min(command.requests_per_s or 0, command.bytes_per_s or 0) < 0:
         return refused("InvalidArgument", "a rate limit cannot be negative")
@@ -21,16 +21,16 @@ def set_rates(counters: Counters, space: int, command: SetRateLimits) -> Result:
         bucket = counters.bucket_in_space(space, command.name)
         if isinstance(bucket, Failed):
             return bucket
-        counters.put_bucket(replace(bucket, rates=_updated_rates(bucket.rates or Rates(), command)))
+        counters.put_bucket(replace(bucket, rates=_updated_rate_limits(bucket.rates or Rates(), command)))
     else:
         user = lookup_entity(counters, Entity("user", "", command.name))
         if not isinstance(user, User):
             return refused("NoSuchUser", f"there is no user {command.name!r}")
-        put_entity(counters, replace(user, rates=_updated_rates(user.rates or Rates(), command)))
+        put_entity(counters, replace(user, rates=_updated_rate_limits(user.rates or Rates(), command)))
     return done_with_access_change(counters, space)
 
 
-def _updated_rates(before: Rates, command: SetRateLimits) -> Rates | None:
+def _updated_rate_limits(before: Rates, command: SetRateLimits) -> Rates | None:
     requests = before.requests_per_s if command.requests_per_s is None else command.requests_per_s
     size = before.bytes_per_s if command.bytes_per_s is None else command.bytes_per_s
     return Rates(requests, size) if requests or size else None

@@ -57,7 +57,7 @@ class ChunkChange(msgspec.Struct, frozen=True, gc=False):
     after: Chunk | Stripe
 
 
-def plan_new_references(
+def plan_new_chunk_references(
     counters: Counters, space: int, scheme: Scheme, parts: Sequence[Part], stored: Iterable[StoredChunk]
 ) -> list[ChunkChange] | Failed:
     """Return the changes to chunk rows that add the references of newly uploaded data. Writes nothing.
@@ -137,7 +137,7 @@ def _plan_stripe_reference(
         ):
             return change
         changes.append(change)
-    if (left := counters.zones.worst_domain_loss(holders)[1]) < scheme.k:
+    if (left := counters.zones.worst_failure_domain_loss(holders)[1]) < scheme.k:
         message = f"the loss of a zone would leave {left} fragments of chunk {chunk_id.hex()}; {scheme.k} are needed"
         return Failed("unavailable", "PutAgain", message)
     return changes
@@ -176,7 +176,7 @@ def _merge_into_chunk_row(
         return refused("BadBody", f"chunk {chunk_id.hex()} has {before.size} bytes, not {added.size}")
     if before.stripe != added.stripe:
         return refused("BadBody", f"fragment {chunk_id.hex()} belongs to another chunk")
-    kept = () if before.garbage else registered_holders(counters, before.holders)
+    kept = () if before.garbage else filter_registered_disks(counters, before.holders)
     holders = kept + tuple(disk for disk in added.holders if disk not in kept)
     after = Chunk(before.size, before.count + added.count, None, holders, stripe=added.stripe)
     return ChunkChange(key, scheme, chunk_id, before, after)
@@ -195,7 +195,7 @@ def check_shared_chunks_durable(counters: Counters, bucket: Bucket, parts: Itera
         if isinstance(scheme, ErasureCoded):
             left -= _REFERENCES_PER_STRIPE
             survives = counters.zones.is_stripe_durable(
-                scheme, stripe_holders(counters, bucket.space, scheme, chunk_id)
+                scheme, disks_per_stripe_fragment(counters, bucket.space, scheme, chunk_id)
             )
         else:
             left -= 1
@@ -209,7 +209,7 @@ def check_shared_chunks_durable(counters: Counters, bucket: Bucket, parts: Itera
     return None
 
 
-def plan_copied_references(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
+def plan_copied_chunk_references(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
     """Return the changes to chunk rows that add one more reference to each chunk of existing parts. Writes nothing."""
     changes = []
     for (scheme, chunk_id), count in count_references(parts).items():
@@ -227,9 +227,9 @@ def plan_copied_references(counters: Counters, space: int, parts: Iterable[Part]
     return changes
 
 
-def write_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
-    """Write the changes to chunk rows that `plan_new_references` or `plan_copied_references` returned in the same
-    command."""
+def write_chunk_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
+    """Write the changes to chunk rows that `plan_new_chunk_references` or `plan_copied_chunk_references` returned in
+    the same command."""
     rows = counters.rows
     for change in changes:
         before = change.before
@@ -253,7 +253,9 @@ def count_references(
     return counts
 
 
-def remove_references(counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]) -> None:
+def remove_chunk_references(
+    counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]
+) -> None:
     """Lower the reference counts of chunks by `counts`, which is keyed by (scheme, chunk id).
 
     A chunk that loses its last reference may be marked as garbage once the garbage collection horizon is above
@@ -285,7 +287,7 @@ def _decrement_reference_count(
         counters.rows.insert(unreferenced_chunk_key(space, revision, scheme, chunk_id), b"")
 
 
-def move_references(
+def move_chunk_references(
     counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int], scheme: Replicated
 ) -> bool:
     """Move chunk references, counted by (scheme, chunk id), to the rows of `scheme`. Returns whether any chunk then has
@@ -305,9 +307,9 @@ def move_references(
         kept = () if before is None or before.garbage else before.holders
         holders = kept + tuple(disk for disk in old.holders if disk not in kept)
         after = Chunk(old.size, count + (0 if before is None else before.count), None, holders)
-        write_references(counters, space, (ChunkChange(key, key_scheme, chunk_id, before, after),))
-        lacking |= len(registered_holders(counters, holders)) < scheme.disks
-    remove_references(counters, space, revision, counts)
+        write_chunk_references(counters, space, (ChunkChange(key, key_scheme, chunk_id, before, after),))
+        lacking |= len(filter_registered_disks(counters, holders)) < scheme.disks
+    remove_chunk_references(counters, space, revision, counts)
     return lacking
 
 
@@ -328,14 +330,16 @@ def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) 
     return None if row is None else decode_stripe(row)
 
 
-def stripe_holders(counters: Counters, space: int, scheme: ErasureCoded, chunk_id: bytes) -> list[tuple[bytes, ...]]:
+def disks_per_stripe_fragment(
+    counters: Counters, space: int, scheme: ErasureCoded, chunk_id: bytes
+) -> list[tuple[bytes, ...]]:
     """Return, for each fragment of a stripe, the registered disks that store it. The stripe must have references."""
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk_id)
     assert stripe is not None, "a referenced stripe has a row"
     return describe_stripe(counters.rows, space, scheme, chunk_id, stripe, counters.zones.by_disk.keys()).holders
 
 
-def registered_holders(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
+def filter_registered_disks(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
     """Return the disks in `holders` that are registered and not removed."""
     return tuple([disk for disk in holders if disk in counters.zones.by_disk])
 

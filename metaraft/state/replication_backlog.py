@@ -28,7 +28,7 @@ from metaraft.protocol.replication import (
     ReplicationRoute,
     VersionOrigin,
     VersionReplication,
-    matching_route,
+    matching_replication_rule,
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows import replication as stored
@@ -70,7 +70,7 @@ def replicate_new_version(
         return version
     order_ms = max(version.written_ms, 0 if newest is None else newest.origin.order_ms + 1)
     version = replace(version, replicas=VersionReplication(VersionOrigin("", version.revision, order_ms)))
-    for link in stored.links_of(counters.rows, bucket) if send else ():
+    for link in stored.replication_links_of(counters.rows, bucket) if send else ():
         if (route := find_replication_route(counters, bucket, link, key, version)) is None:
             continue
         if _is_kms_version_withheld(route, version):
@@ -120,13 +120,13 @@ def replicate_version_change(
             )
         ):
             new = enqueue_for_replication(counters, bucket, delivery, key, new)
-    for link in stored.links_of(counters.rows, bucket) if follows_all else ():
+    for link in stored.replication_links_of(counters.rows, bucket) if follows_all else ():
         known = new.delivery_on_link(link.link_id)
         may_be_there = (new.origin.source or had_other_link) if known is None else known.state == "superseded"
         if may_be_there and not sender_version and may_replicate(counters, bucket, link, key, new):
             new = enqueue_for_replication(counters, bucket, Delivery(link.link_id, purpose="change"), key, new)
         if known is not None and known.version_id:
-            prioritize_key(counters, bucket, link, key)
+            prioritize_key_in_backlog(counters, bucket, link, key)
     return new
 
 
@@ -141,7 +141,7 @@ def _sender_version_of_replica(counters: Counters, delivery: Delivery) -> str:
     return f"{delivery.revision:016x}" if delivery.revision else delivery.version_id[:REVISION_DIGITS]
 
 
-def remove_from_backlogs(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
+def remove_version_from_backlogs(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
     """Remove a permanently deleted version from the replication backlogs and from their counters."""
     for link_id in bucket.replication:
         if waiting := stored.find_backlog_entry(counters.rows, bucket.space, link_id, key, version.revision):
@@ -156,7 +156,7 @@ def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: i
     return any(
         stored.is_awaiting_existing_versions_scan(link, versions_prefix(bucket.space, bucket.bucket_id, key.encode()))
         or stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, key, revision)
-        for link in stored.links_of(counters.rows, bucket)
+        for link in stored.replication_links_of(counters.rows, bucket)
     )
 
 
@@ -186,7 +186,7 @@ def enqueue_existing_version(counters: Counters, bucket: Bucket, link: Link, key
     if delivery is not None and not is_left_out:
         return version.revision > link.scan_began
     route = find_replication_route(counters, bucket, link, key, version)
-    if route is None or not route.existing or _may_hide_replica(counters, bucket, key, version):
+    if route is None or not route.existing or _may_be_marker_hiding_replica(counters, bucket, key, version):
         return True
     if not _is_kms_version_withheld(route, version):
         put_version(
@@ -198,12 +198,12 @@ def enqueue_existing_version(counters: Counters, bucket: Bucket, link: Link, key
     return True
 
 
-def _may_hide_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
+def _may_be_marker_hiding_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
     """Return whether a version may be a delete marker from a lifecycle rule that would hide a replica at the target.
 
     That is the case if the version below the marker was replicated, or has been deleted.
     """
-    if counters.state.level < LINK_VERIFICATION_LEVEL or not may_be_lifecycle_marker(bucket, version):
+    if counters.state.level < LINK_VERIFICATION_LEVEL or not may_be_lifecycle_delete_marker(bucket, version):
         return False
     older = read_newest_versions(counters, bucket, key, 1, below=version.revision)
     return not older or (
@@ -211,7 +211,7 @@ def _may_hide_replica(counters: Counters, bucket: Bucket, key: str, version: Ver
     )
 
 
-def may_be_lifecycle_marker(bucket: Bucket, version: Version) -> bool:
+def may_be_lifecycle_delete_marker(bucket: Bucket, version: Version) -> bool:
     """Return whether a version is a delete marker that a lifecycle rule may have added.
 
     Below feature level 4, delete markers do not record who added them.
@@ -244,11 +244,14 @@ def _enqueue_key_ahead_of_scan(counters: Counters, bucket: Bucket, link: Link, k
 def mark_link_copying_existing_versions(counters: Counters, space: int, link_id: int) -> None:
     """Record that a replication link is copying the versions that existed before its rule, because such versions have
     entered its backlog."""
-    if counters.state.level >= LINK_VERIFICATION_LEVEL and not (link := get_link(counters, space, link_id)).copying:
-        put_link(counters, space, replace(link, copying=True))
+    if (
+        counters.state.level >= LINK_VERIFICATION_LEVEL
+        and not (link := get_replication_link(counters, space, link_id)).copying
+    ):
+        put_replication_link(counters, space, replace(link, copying=True))
 
 
-def prioritize_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
+def prioritize_key_in_backlog(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
     """Give the versions of an already replicated key that wait in the replication backlog priority over the versions of
     other keys that existed before the replication rule."""
     if _is_copying_existing_versions(counters, link) and stored.next_backlog_entry(
@@ -271,9 +274,9 @@ def find_replication_route(
 
     The rule either sends the version, or withholds it because it is encrypted with SSE-KMS.
     """
-    rules = stored.find_rules(counters.rows, bucket)
+    rules = stored.find_replication_rules(counters.rows, bucket)
     assert rules is not None, "a bucket with links has rules"
-    route = matching_route(rules.routes, link.target, key, version.tags)
+    route = matching_replication_rule(rules.routes, link.target, key, version.tags)
     if route is None or (is_delete_marker(version) and not route.markers):
         return None
     return None if _is_kms_version_withheld(route, version) and not route.withholds else route
@@ -283,7 +286,7 @@ def may_replicate(counters: Counters, bucket: Bucket, link: Link, key: str, vers
     """Return whether the current replication rules cover a version, and the version can be replicated."""
     route = find_replication_route(counters, bucket, link, key, version)
     is_covered = route is not None and not _is_kms_version_withheld(route, version)
-    return is_covered and version.encryption_mode != "customer" and not may_be_lifecycle_marker(bucket, version)
+    return is_covered and version.encryption_mode != "customer" and not may_be_lifecycle_delete_marker(bucket, version)
 
 
 def _is_kms_version_withheld(route: ReplicationRoute, version: Version) -> bool:
@@ -299,8 +302,8 @@ def _replication_states_of(version: Version) -> tuple[Delivery, ...]:
 
 
 def _mark_version_unreplicable(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> Version:
-    link = get_link(counters, bucket.space, link_id)
-    put_link(counters, bucket.space, replace(link, unsendable=link.unsendable + 1))
+    link = get_replication_link(counters, bucket.space, link_id)
+    put_replication_link(counters, bucket.space, replace(link, unsendable=link.unsendable + 1))
     return with_replication_state(bucket, version, Delivery(link_id, "failed"))
 
 
@@ -310,8 +313,8 @@ def _offset_unreplicable_count(counters: Counters, bucket: Bucket, link_id: int,
     again."""
     delivery = version.delivery_on_link(link_id)
     if delivery is not None and delivery.state == "failed" and counters.state.level >= LINK_VERIFICATION_LEVEL:
-        link = get_link(counters, bucket.space, link_id)
-        put_link(counters, bucket.space, replace(link, settled=link.settled + 1))
+        link = get_replication_link(counters, bucket.space, link_id)
+        put_replication_link(counters, bucket.space, replace(link, settled=link.settled + 1))
 
 
 # ---- rows
@@ -370,7 +373,7 @@ def update_backlog_entry(
 ) -> None:
     """Add, replace or delete an entry of a replication backlog, and update the link's counters. None stands for no
     entry."""
-    rows, link, one = counters.rows, get_link(counters, space, link_id), new or old
+    rows, link, one = counters.rows, get_replication_link(counters, space, link_id), new or old
     assert one is not None, "there is something to change"
     row_key = stored.backlog_entry_key(space, link_id, one.key, one.revision)
     if new is None:
@@ -387,16 +390,18 @@ def update_backlog_entry(
     added = (new is not None) - (old is not None)
     failed = link.failed + bool(new and new.failed) - bool(old and old.failed)
     waiting_bytes = link.waiting_bytes + added * one.size
-    put_link(counters, space, replace(link, waiting=link.waiting + added, waiting_bytes=waiting_bytes, failed=failed))
+    put_replication_link(
+        counters, space, replace(link, waiting=link.waiting + added, waiting_bytes=waiting_bytes, failed=failed)
+    )
 
 
-def get_link(counters: Counters, space: int, link_id: int) -> Link:
+def get_replication_link(counters: Counters, space: int, link_id: int) -> Link:
     """Return a replication link with its current counters. The link must exist."""
-    link = stored.find_link(counters.rows, space, link_id)
+    link = stored.find_replication_link(counters.rows, space, link_id)
     assert link is not None, "a backlog has a link"
     return link
 
 
-def put_link(counters: Counters, space: int, link: Link) -> None:
+def put_replication_link(counters: Counters, space: int, link: Link) -> None:
     """Write the row of a replication link."""
-    counters.rows.put(stored.link_key(space, link.link_id), encode_row(link))
+    counters.rows.put(stored.replication_link_key(space, link.link_id), encode_row(link))

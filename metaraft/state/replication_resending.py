@@ -19,7 +19,7 @@ from metaraft.state.replication_backlog import (
     find_replication_route,
     is_delete_marker,
     may_replicate,
-    prioritize_key,
+    prioritize_key_in_backlog,
     put_version,
     read_newest_versions,
 )
@@ -32,7 +32,7 @@ def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str
     """
     if not bucket.replication or counters.state.level < LINK_VERIFICATION_LEVEL:
         return
-    for link in stored.links_of(counters.rows, bucket):
+    for link in stored.replication_links_of(counters.rows, bucket):
         # Whether the target may have the removed version. A removed replica counts only if it is a delete marker,
         # because deleting a replica must not hide the original at the other site.
         may_be_there = (
@@ -47,10 +47,10 @@ def replicate_newly_current_version(counters: Counters, bucket: Bucket, key: str
             ):
                 _enqueue_as_newer_version(counters, bucket, Delivery(link.link_id), key, version, removed.origin)
                 if (before := version.delivery_on_link(link.link_id)) is not None and before.version_id:
-                    prioritize_key(counters, bucket, link, key)
+                    prioritize_key_in_backlog(counters, bucket, link, key)
 
 
-def resend_version(
+def requeue_version_for_replication(
     counters: Counters, bucket: Bucket, link: Link, key: str, version: Version, *, overwrites: bool = False
 ) -> bool:
     """Queue a version to be replicated again, followed by the key's current version. Returns whether the replication
@@ -66,7 +66,7 @@ def resend_version(
     return True
 
 
-def keep_replica_order(
+def keep_version_order_at_target(
     counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin
 ) -> None:
     """Keep the versions of a key in order at the replication target, after one of them was sent again.

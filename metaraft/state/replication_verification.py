@@ -21,21 +21,21 @@ from metaraft.rows.slices import slices_of_epoch
 from metaraft.state.counters import Counters
 from metaraft.state.replication_backlog import (
     enqueue_for_replication,
-    get_link,
+    get_replication_link,
     mark_link_copying_existing_versions,
-    put_link,
+    put_replication_link,
     put_version,
 )
-from metaraft.state.replication_resending import resend_version
+from metaraft.state.replication_resending import requeue_version_for_replication
 from metaraft.state.versions import find_version_by_revision, locate_object
 
 DIFFERENCES_LISTED_MAX = 25
 """The maximum number of differences of each kind that a verification lists. Additional differences are only counted."""
 
 
-def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Result:
+def start_or_cancel_link_verification(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Result:
     """Start or cancel the verification of a bucket's replicas at one or all of its targets."""
-    links = [link for link in stored.links_of(counters.rows, bucket) if command.target in ("", link.target)]
+    links = [link for link in stored.replication_links_of(counters.rows, bucket) if command.target in ("", link.target)]
     if not links:
         where = f" to {command.target[:80]!r}" if command.target else ""
         return refused("NoSuchRule", f"the bucket {bucket.name!r} is not replicated{where}")
@@ -48,12 +48,12 @@ def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Re
     return Done(revision)
 
 
-def verify_earlier_replicas(counters: Counters, space: int) -> None:
+def verify_replicas_after_upgrade(counters: Counters, space: int) -> None:
     """Start a verification of every link that has sent replicas, when the cluster is upgraded to feature level 4.
 
     Releases of level 3 counted a replica as complete even if its target had dropped the encryption or the tags.
     """
-    for link in list(stored.all_links(counters.rows, space)):
+    for link in list(stored.all_replication_links(counters.rows, space)):
         if link.sent and not link.removed:
             new = Verification(counters.next_revision(space), counters.state.date_ms, cause="this cluster was upgraded")
             stored.replace_verification(counters.rows, space, link, new)
@@ -64,14 +64,14 @@ def record_link_checked(counters: Counters, space: int, command: RecordLinkCheck
 
     If the target has lost a replica, a verification starts, or restarts from the beginning.
     """
-    revision, link = counters.next_revision(space), stored.find_link(counters.rows, space, command.link)
+    revision, link = counters.next_revision(space), stored.find_replication_link(counters.rows, space, command.link)
     if link is None or link.removed:
         return Done(revision)
     if 0 < link.asked == command.asked:
         link = replace(link, answered=link.answered | slices_of_epoch(counters.rows, command.epoch))
         if link.answered == ALL_SLICES or command.still_fails:
             link = replace(link, asked=0, answered=0)
-        put_link(counters, space, link)
+        put_replication_link(counters, space, link)
     if command.has_lost:
         if link.verification is not None and link.is_verifying:
             new = _restart_verification(counters, space, link.verification)
@@ -85,7 +85,7 @@ def record_link_checked(counters: Counters, space: int, command: RecordLinkCheck
 def record_verification_step(counters: Counters, space: int, command: RecordVerificationStep) -> Result:
     """Record the results of one step of a verification, and add the versions that need repair to the replication
     backlog."""
-    rows, link = counters.rows, stored.find_link(counters.rows, space, command.link)
+    rows, link = counters.rows, stored.find_replication_link(counters.rows, space, command.link)
     if link is None or link.removed or (old := link.verification) is None or old.turn != command.turn:
         return Done(counters.revision(space))
     counters.next_revision(space)
@@ -110,7 +110,7 @@ def record_verification_step(counters: Counters, space: int, command: RecordVeri
         found=dict(found),
         repaired=old.repaired + repaired,
     )
-    link = get_link(counters, space, link.link_id)
+    link = get_replication_link(counters, space, link.link_id)
     if new.repairs and new.repaired and (new.position is None or new.position.side == "target"):
         again = replace(_restart_verification(counters, space, new), repairs=False, overwrites=False)
         stored.replace_verification(rows, space, link, again)
@@ -118,9 +118,11 @@ def record_verification_step(counters: Counters, space: int, command: RecordVeri
     # counter, which feature levels below 4 left incomplete.
     elif new.position is None:
         ended = replace(new, date_ms=counters.state.date_ms)
-        put_link(counters, space, replace(link, verification=ended, settled=new.unsendable - found["left_out"]))
+        put_replication_link(
+            counters, space, replace(link, verification=ended, settled=new.unsendable - found["left_out"])
+        )
     else:
-        put_link(counters, space, replace(link, verification=new))
+        put_replication_link(counters, space, replace(link, verification=new))
     return Done(counters.revision(space))
 
 
@@ -140,7 +142,7 @@ def _enqueue_replica_repair(counters: Counters, link: Link, repair: ReplicaRepai
     if (found := find_version_by_revision(counters, location, repair.revision)) is None:
         return False
     if not repair.replica_id:
-        return resend_version(counters, bucket, link, repair.key, found.version, overwrites=overwrites)
+        return requeue_version_for_replication(counters, bucket, link, repair.key, found.version, overwrites=overwrites)
     if not stored.find_backlog_entry(counters.rows, bucket.space, link.link_id, repair.key, repair.revision):
         delivery = replace(
             found.version.delivery_on_link(link.link_id) or Delivery(link.link_id), version_id=repair.replica_id

@@ -23,16 +23,16 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
-def rewrap_keys(counters: Counters, space: int, command: RewrapKeys) -> Result:
+def rewrap_data_keys(counters: Counters, space: int, command: RewrapKeys) -> Result:
     """Replace the wrapped data keys of objects with keys that are wrapped by another version of the same named key."""
     if len(command.rewraps) > REWRAPS_MAX:
         return refused("BadCommand", f"one command has at most {REWRAPS_MAX} rewraps, not {len(command.rewraps)}")
     for rewrap in command.rewraps:
-        _apply_rewrap(counters, rewrap)
+        _rewrap_data_key(counters, rewrap)
     return Done(counters.next_revision(space))
 
 
-def _apply_rewrap(counters: Counters, rewrap: Rewrap) -> None:
+def _rewrap_data_key(counters: Counters, rewrap: Rewrap) -> None:
     stored = counters.rows.get(rewrap.row) if is_encryptable_row(rewrap.row) else None
     if stored is None:
         return

@@ -14,7 +14,7 @@ from metaraft.rows.rewrites import (
 from metaraft.rows.schema import PartRows
 from metaraft.state.counters import Counters
 from metaraft.state.slices import replace_blocking_reason
-from metaraft.state.trash import release_body
+from metaraft.state.trash import release_deleted_version_body
 
 
 def update_rewrite_queue_entry(
@@ -26,14 +26,14 @@ def update_rewrite_queue_entry(
         counters.rows.delete(rewrite_queue_key(version_row))
     else:
         counters.rows.put(rewrite_queue_key(version_row), encode_row(new))
-    progress = _add_to_totals(_add_to_totals(read_rewrite_progress(counters, bucket), old, -1), new, 1)
+    progress = _add_to_rewrite_totals(_add_to_rewrite_totals(read_rewrite_progress(counters, bucket), old, -1), new, 1)
     progress = replace(progress, failure=progress.failure if progress.failed else "")
     put_rewrite_progress(
         counters, bucket, progress if progress.left else with_rewrite_blocking_reason(counters, progress, 0, "")
     )
 
 
-def _add_to_totals(progress: RewriteProgress, queued: QueuedRewrite | None, sign: int) -> RewriteProgress:
+def _add_to_rewrite_totals(progress: RewriteProgress, queued: QueuedRewrite | None, sign: int) -> RewriteProgress:
     if queued is None:
         return progress
     return replace(
@@ -58,7 +58,11 @@ def remove_from_rewrite_queue(counters: Counters, bucket: Bucket, version_row: b
 def discard_unfinished_rewrite(counters: Counters, bucket: Bucket, draft: RewriteDraft | None) -> tuple[PartRows, ...]:
     """Discard the parts that an unfinished rewrite has stored so far (its draft). Returns these parts, which must go to
     the trash."""
-    return () if draft is None else release_body(counters, bucket.space, AssembledBody(draft.upload_id, ())).rows
+    return (
+        ()
+        if draft is None
+        else release_deleted_version_body(counters, bucket.space, AssembledBody(draft.upload_id, ())).rows
+    )
 
 
 def read_rewrite_progress(counters: Counters, bucket: Bucket) -> RewriteProgress:
@@ -85,7 +89,7 @@ def put_rewrite_progress(counters: Counters, bucket: Bucket, progress: RewritePr
         counters.rows.delete(rewrite_progress_key(bucket))
 
 
-def reset_finished_rewrites(counters: Counters, bucket: Bucket) -> None:
+def reset_finished_rewrite_count(counters: Counters, bucket: Bucket) -> None:
     """Reset the count of finished rewrites of a bucket, because its storage settings change or it is deleted."""
     progress = replace(read_rewrite_progress(counters, bucket), done=0, done_bytes=0)
     put_rewrite_progress(counters, bucket, with_rewrite_blocking_reason(counters, progress, 0, ""))

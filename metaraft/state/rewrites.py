@@ -31,23 +31,23 @@ from metaraft.protocol.commands.rewrites import (
 )
 from metaraft.protocol.model import AssembledBody, Body, Bucket, ChunkRef, Inline, Part, PartHead, Parts, Version
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
-from metaraft.protocol.rewrites import QueuedRewrite, RewriteDraft, StorageGoal, part_sizes, storage_goal
+from metaraft.protocol.rewrites import QueuedRewrite, RewriteDraft, StorageGoal, part_sizes, target_storage_format
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
 from metaraft.rows.rewrites import find_rewrite_queue_entry, find_version
-from metaraft.rows.schema import Kind, PartRows, TrashRow, UploadAssembly, assembly_key, part_key
+from metaraft.rows.schema import Kind, PartRows, TrashRow, UploadAssembly, part_key, upload_assembly_key
 from metaraft.state.backups import mark_backups_outdated
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
 from metaraft.state.locks import check_lock_allows_encryption_key
-from metaraft.state.objects import invalid_part, iter_body_parts
+from metaraft.state.objects import invalid_part_reason, iter_body_parts
 from metaraft.state.parts import PART_REFERENCES_MAX, read_parts_metadata
 from metaraft.state.references import (
     ChunkChange,
     check_shared_chunks_durable,
-    plan_copied_references,
-    plan_new_references,
-    write_references,
+    plan_copied_chunk_references,
+    plan_new_chunk_references,
+    write_chunk_references,
 )
 from metaraft.state.replication_backlog import replicate_version_change
 from metaraft.state.rewrite_queue import (
@@ -57,7 +57,7 @@ from metaraft.state.rewrite_queue import (
     update_rewrite_queue_entry,
     with_rewrite_blocking_reason,
 )
-from metaraft.state.trash import add_trash, find_assembly, release_body
+from metaraft.state.trash import find_upload_assembly, release_deleted_version_body, write_trash_row
 from metaraft.state.uploads import NONCE_BYTES
 from metaraft.state.versions import VersionRow
 
@@ -67,7 +67,7 @@ _CODE_CHARACTERS_MAX = 64
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
-class _QueuedVersion(NamedTuple):
+class _VersionQueuedForRewrite(NamedTuple):
     """A version that is queued for a rewrite to its current storage settings. `sizes` has the number and size of each
     of its parts."""
 
@@ -78,13 +78,15 @@ class _QueuedVersion(NamedTuple):
     sizes: tuple[tuple[int, int], ...]
 
 
-def _find_queued_version(counters: Counters, bucket: Bucket, key: str, revision: int) -> _QueuedVersion | Failed:
+def _find_queued_version(
+    counters: Counters, bucket: Bucket, key: str, revision: int
+) -> _VersionQueuedForRewrite | Failed:
     row = find_version(counters.rows, bucket, key, revision)
     found = None if row is None else VersionRow(row[0], _decode_version(row[1]))
     queued = None if found is None else find_rewrite_queue_entry(counters.rows, found.row_key)
-    if found is None or queued is None or queued.goal != storage_goal(bucket, found.version):
+    if found is None or queued is None or queued.goal != target_storage_format(bucket, found.version):
         return refused("NotQueued", f"the version of revision {revision} does not wait for a rewrite")
-    return _QueuedVersion(bucket, key, found, queued, part_sizes(found.version.body))
+    return _VersionQueuedForRewrite(bucket, key, found, queued, part_sizes(found.version.body))
 
 
 # ---- staging
@@ -106,17 +108,17 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
     head, source = _read_source_part(counters, queued_version, command.number)
     seal = command.seal or head.seal
     begun = None if draft is None else find_part(rows, space, draft.upload_id, command.number)
-    kept = _references_before(begun, command.start, seal)
-    if kept is None or not _continues_at_offset(command, kept):
+    kept = _references_before_index(begun, command.start, seal)
+    if kept is None or not _starts_where_kept_chunks_end(command, kept):
         return _DRAFT_CHANGED
     changes = _plan_staged_references(counters, queued_version, command, source, kept)
     if isinstance(changes, Failed):
         return changes
     revision = counters.next_revision(space)
-    write_references(counters, space, changes)
+    write_chunk_references(counters, space, changes)
     dropped = discard_unfinished_rewrite(counters, bucket, old) if draft is None else ()
     restarted = (begun,) if begun is not None and not kept else ()
-    add_trash(counters, space, revision, TrashRow(bucket.bucket_id, command.key, 0, restarted, dropped))
+    write_trash_row(counters, space, revision, TrashRow(bucket.bucket_id, command.key, 0, restarted, dropped))
     draft = draft or _start_collecting_rewritten_parts(counters, queued_version, command, revision)
     references = kept + command.references
     head = replace(
@@ -124,7 +126,7 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
         scheme=command.scheme,
         references=len(references),
         seal=seal,
-        compressed=_will_be_compressed(queued_version.queued.goal, source),
+        compressed=_will_part_be_compressed(queued_version.queued.goal, source),
         saved_bytes=head.with_chunks(references).saved_bytes,
     )
     rows.put(part_key(space, draft.upload_id, head.number), encode_row(head))
@@ -147,7 +149,7 @@ def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart)
     return Done(revision)
 
 
-def _references_before(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] | None:
+def _references_before_index(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] | None:
     """Return the chunk references of a partly rewritten part that precede the index `start`, or None if `start` does
     not continue the part.
 
@@ -159,7 +161,7 @@ def _references_before(begun: Part | None, start: int, seal: bytes) -> tuple[Chu
     return begun.chunks if begun is not None and (len(begun.chunks), begun.seal) == (start, seal) else None
 
 
-def _continues_at_offset(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
+def _starts_where_kept_chunks_end(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
     """Return whether the command's new chunks start at the byte offset where the `kept` references end.
 
     Two attempts to rewrite a part may split it into different chunks. Only an encrypted part has a `seal` that
@@ -168,11 +170,13 @@ def _continues_at_offset(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool
     return not (command.compress or command.decompress) or command.offset == _total_length(kept)
 
 
-def _will_be_compressed(goal: StorageGoal, source: Part) -> bool:
+def _will_part_be_compressed(goal: StorageGoal, source: Part) -> bool:
     return goal.compress if goal.needs_new_chunks else source.compressed
 
 
-def _read_source_part(counters: Counters, queued_version: _QueuedVersion, number: int) -> tuple[PartHead, Part]:
+def _read_source_part(
+    counters: Counters, queued_version: _VersionQueuedForRewrite, number: int
+) -> tuple[PartHead, Part]:
     """Return the metadata (size, ETag, checksums) and the chunk references of a part of the version that is being
     rewritten.
 
@@ -191,7 +195,11 @@ def _read_source_part(counters: Counters, queued_version: _QueuedVersion, number
 
 
 def _plan_staged_references(
-    counters: Counters, queued_version: _QueuedVersion, command: StagePart, source: Part, kept: tuple[ChunkRef, ...]
+    counters: Counters,
+    queued_version: _VersionQueuedForRewrite,
+    command: StagePart,
+    source: Part,
+    kept: tuple[ChunkRef, ...],
 ) -> list[ChunkChange] | Failed:
     """Validate the references that a command appends after the `kept` references of a part.
 
@@ -203,21 +211,21 @@ def _plan_staged_references(
     if requested != replace(goal, scheme=goal.scheme_for_size(source.size)) or bool(command.seal) != needs_seal:
         return refused("NotQueued", "the version waits for another rewrite than this one")
     added = Part(
-        _total_length(references), b"", references, command.scheme, compressed=_will_be_compressed(goal, source)
+        _total_length(references), b"", references, command.scheme, compressed=_will_part_be_compressed(goal, source)
     )
     if goal.needs_new_chunks:
         fits = _total_length(kept) + added.size <= source.size and len(kept) + len(references) <= PART_REFERENCES_MAX
     else:
         fits = references == source.chunks[len(kept) : len(kept) + len(references)]
-    if not fits or invalid_part(added) is not None or (source.size and not references):
+    if not fits or invalid_part_reason(added) is not None or (source.size and not references):
         return refused("BadBody", f"these are not the next references of part {command.number}")
     if not goal.needs_new_chunks and goal.has_target_scheme(source):
-        return plan_copied_references(counters, space, (added,))
-    return plan_new_references(counters, space, command.scheme, (added,), command.chunks)
+        return plan_copied_chunk_references(counters, space, (added,))
+    return plan_new_chunk_references(counters, space, command.scheme, (added,), command.chunks)
 
 
 def _start_collecting_rewritten_parts(
-    counters: Counters, queued_version: _QueuedVersion, command: StagePart, revision: int
+    counters: Counters, queued_version: _VersionQueuedForRewrite, command: StagePart, revision: int
 ) -> RewriteDraft:
     """Create the draft that collects the new parts of a version.
 
@@ -227,8 +235,8 @@ def _start_collecting_rewritten_parts(
     body, space = queued_version.found.version.body, queued_version.bucket.space
     source_id = body.upload_id if isinstance(body, AssembledBody) else bytes(NONCE_BYTES)
     upload_id = revision.to_bytes(8) + source_id[-NONCE_BYTES:]
-    assembly = find_assembly(counters, space, source_id) or UploadAssembly(1, 0, existed=False, versioning="off")
-    counters.rows.insert(assembly_key(space, upload_id), encode_row(replace(assembly, count=1, bucket_id=0)))
+    assembly = find_upload_assembly(counters, space, source_id) or UploadAssembly(1, 0, existed=False, versioning="off")
+    counters.rows.insert(upload_assembly_key(space, upload_id), encode_row(replace(assembly, count=1, bucket_id=0)))
     return RewriteDraft(command.attempt, upload_id, command.encryption)
 
 
@@ -245,7 +253,7 @@ def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Resu
     if isinstance(queued_version, Failed):
         return queued_version
     if (
-        failed := _check_rewrite_matches(queued_version, command)
+        failed := _check_rewrite_matches_queue_entry(queued_version, command)
         or check_named_key_usable(counters, command.encryption)
     ) is not None:
         return failed
@@ -266,7 +274,7 @@ def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Resu
         if (
             failed := check_shared_chunks_durable(counters, bucket, iter_body_parts(counters, space, body))
         ) is not None:
-            _move_to_trash(
+            _move_parts_to_trash(
                 counters, queued_version, revision, (), discard_unfinished_rewrite(counters, bucket, queued.draft)
             )
             update_rewrite_queue_entry(counters, bucket, row_key, queued, replace(queued, draft=None))
@@ -281,15 +289,15 @@ def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Resu
         counters.add_compression_saving(bucket, new, 1)
     counters.rows.put(row_key, encode_row(new))
     update_key_use_counts(counters, old, new)
-    released = release_body(counters, space, old.body)
-    _move_to_trash(counters, queued_version, revision, released.parts, released.rows)
+    released = release_deleted_version_body(counters, space, old.body)
+    _move_parts_to_trash(counters, queued_version, revision, released.parts, released.rows)
     update_rewrite_queue_entry(counters, bucket, row_key, queued, None)
     sums = with_rewrite_blocking_reason(counters, read_rewrite_progress(counters, bucket), command.epoch, "")
     put_rewrite_progress(counters, bucket, replace(sums, done=sums.done + 1, done_bytes=sums.done_bytes + old.size))
     return Done(revision)
 
 
-def _check_rewrite_matches(queued_version: _QueuedVersion, command: Rewrite) -> Failed | None:
+def _check_rewrite_matches_queue_entry(queued_version: _VersionQueuedForRewrite, command: Rewrite) -> Failed | None:
     version, draft, inline = queued_version.found.version, queued_version.queued.draft, command.inline
     if (command.encryption is not None) != queued_version.queued.goal.encrypt:
         return refused("NotQueued", "the version waits for another rewrite than this one")
@@ -313,18 +321,18 @@ def _embed_rewritten_parts(counters: Counters, space: int, body: AssembledBody) 
     for number, _ in body.parts:
         counters.rows.delete(part_key(space, body.upload_id, number))
         counters.rows.delete(part_key(space, body.upload_id, number, Kind.PART_CHUNKS))
-    counters.rows.delete(assembly_key(space, body.upload_id))
+    counters.rows.delete(upload_assembly_key(space, body.upload_id))
     return Parts(parts)
 
 
-def _move_to_trash(
+def _move_parts_to_trash(
     counters: Counters,
-    queued_version: _QueuedVersion,
+    queued_version: _VersionQueuedForRewrite,
     revision: int,
     parts: tuple[Part, ...],
     rows: tuple[PartRows, ...],
 ) -> None:
-    add_trash(
+    write_trash_row(
         counters,
         queued_version.bucket.space,
         revision,

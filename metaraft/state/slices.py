@@ -49,7 +49,7 @@ from metaraft.rows.slices import (
 )
 from metaraft.state.counters import Counters
 from metaraft.state.lease import (
-    WithEpoch,
+    CommandWithLeaseEpoch,
     fenced_by_lease,
     grant_lease,
     invalid_steward_name,
@@ -65,7 +65,7 @@ integer range of a row."""
 _decode_reservations = msgspec.msgpack.Decoder(dict[str, int]).decode
 
 
-def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
+def renew_lease_and_work_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     """Acquire or renew the steward lease and the steward's share of the background work."""
     if (failed := invalid_steward_name(command.holder)) is not None:
         return failed
@@ -109,7 +109,9 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     return ShareGranted(lease_epoch, share, must_stop=fair != share.slices)
 
 
-def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
+def fenced_by_work_share[C: CommandWithLeaseEpoch](
+    apply: Callable[[Counters, int, C], Result],
+) -> Callable[[Counters, int, C], Result]:
     """Wrap a command handler so that the command fails with StaleSteward unless its epoch is that of a steward's
     current share of the background work.
 
@@ -121,7 +123,7 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         if counters.state.level < SLICES_LEVEL:
             return by_lease(counters, space, command)
-        if not command.epoch or _epoch_has_slices(counters, command.epoch):
+        if not command.epoch or _epoch_has_assigned_work(counters, command.epoch):
             return apply(counters, space, command)
         if command.epoch == read_lease(counters).epoch:
             return refused("NoSlices", "from level 4 on this work needs slices, and the steward holds none")
@@ -130,12 +132,12 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
     return apply_fenced
 
 
-def fenced_by_lease_or_share[C: WithEpoch](
+def fenced_by_lease_or_share[C: CommandWithLeaseEpoch](
     apply: Callable[[Counters, int, C], Result],
 ) -> Callable[[Counters, int, C], Result]:
     """Wrap a command handler so that the command fails unless its epoch belongs to the steward lease or to a current
     share of the work."""
-    by_lease, by_share = fenced_by_lease(apply), fenced_by_share(apply)
+    by_lease, by_share = fenced_by_lease(apply), fenced_by_work_share(apply)
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         return (by_lease if command.epoch == read_lease(counters).epoch else by_share)(counters, space, command)
@@ -192,7 +194,7 @@ def _is_share_owned_by_sender(one: HeldShare, command: RenewShare) -> bool:
     return (one.holder, one.share.epoch) == (command.holder, command.epoch)
 
 
-def _epoch_has_slices(counters: Counters, epoch: int) -> bool:
+def _epoch_has_assigned_work(counters: Counters, epoch: int) -> bool:
     return epoch > LEASE_EPOCH_MAX and slices_of_epoch(counters.rows, epoch) != 0
 
 

@@ -12,10 +12,10 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.feeds import put_subscription, subscriptions_of_target
-from metaraft.rows.replication import all_links
+from metaraft.rows.replication import all_replication_links
 from metaraft.rows.targets import all_targets, find_target, target_key
 from metaraft.state.counters import Counters
-from metaraft.state.feed.subscriptions import bump_subscriptions_revision, with_new_generation
+from metaraft.state.feed.subscriptions import bump_subscriptions_revision, with_new_delivery_generation
 
 _TARGET_NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
 """The valid names of a target. A name is the last part of an ARN, so it may contain only characters that SQS, SNS and
@@ -44,7 +44,7 @@ def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
     subscriptions = subscriptions_of_target(counters.rows, space, target.name)
     revision = bump_subscriptions_revision(counters, space) if subscriptions else counters.next_revision(space)
     for subscription in subscriptions:
-        put_subscription(counters.rows, space, with_new_generation(subscription, revision))
+        put_subscription(counters.rows, space, with_new_delivery_generation(subscription, revision))
     counters.rows.put(target_key(target.name), encode_row(replace(target, created_ms=created_ms, revision=revision)))
     return Done(revision)
 
@@ -54,7 +54,7 @@ def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Resu
     target = find_target(counters.rows, command.name)
     if isinstance(target, Failed):
         return target
-    for link in all_links(counters.rows, space):
+    for link in all_replication_links(counters.rows, space):
         if link.target == target.name and not link.removed:
             return refused("TargetInUse", f"the bucket {link.bucket!r} is replicated to the target {target.name!r}")
     if buckets := len(subscriptions_of_target(counters.rows, space, target.name)):

@@ -26,24 +26,28 @@ from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.protocol.conditions import check_condition
 from metaraft.protocol.model import AssembledBody, Bucket, Parts, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, TransactionDone, refused
-from metaraft.protocol.rewrites import storage_goal
-from metaraft.rows.lookups import is_converting
+from metaraft.protocol.rewrites import target_storage_format
+from metaraft.rows.lookups import has_pending_conversion
 from metaraft.rows.quotas import removal_frees_quota
 from metaraft.rows.schema import Rows
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import check_feed_not_full, mark_changes_as_transaction
 from metaraft.state.key_uses import check_named_key_usable
 from metaraft.state.locks import lock_for_new_version
-from metaraft.state.objects import check_source_unchanged, delete_object
+from metaraft.state.objects import check_copy_source_unchanged, delete_object
 from metaraft.state.parts import find_upload
-from metaraft.state.references import SHARED_REFERENCES_CHECKED_MAX, plan_copied_references, write_references
-from metaraft.state.trash import share_upload_parts
+from metaraft.state.references import (
+    SHARED_REFERENCES_CHECKED_MAX,
+    plan_copied_chunk_references,
+    write_chunk_references,
+)
+from metaraft.state.trash import add_reference_to_upload_parts
 from metaraft.state.versions import (
     ObjectLocation,
     VersionRow,
     add_version,
     check_can_add_version,
-    check_prefix_not_busy,
+    check_key_not_reserved_by_job,
     creates_null_version,
     find_copy_source,
     find_readable_version,
@@ -51,7 +55,7 @@ from metaraft.state.versions import (
     locate_object,
     make_object_result,
     newest_version,
-    properties_for_conditions,
+    properties_for_preconditions,
 )
 
 type CommandHandler = Callable[[Counters, int, Any], Result]
@@ -139,7 +143,7 @@ def check_object_condition(counters: Counters, space: int, command: CheckObject)
     bucket, found = source
     if command.revision not in (None, found.version.revision) or command.tags not in (None, found.version.tags):
         return _SOURCE_CHANGED_ERROR
-    failed = check_condition(command.condition, properties_for_conditions(found), command.key)
+    failed = check_condition(command.condition, properties_for_preconditions(found), command.key)
     return failed or make_object_result(found.version, bucket.versioning, existed=True)
 
 
@@ -147,8 +151,8 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
     """Rename an object: add a version that shares the content of the source, and delete the source."""
     failed = (
         invalid_owner(command.owner)
-        or check_prefix_not_busy(bucket, command.source_key)
-        or check_prefix_not_busy(bucket, command.key)
+        or check_key_not_reserved_by_job(bucket, command.source_key)
+        or check_key_not_reserved_by_job(bucket, command.key)
     )
     location = failed or locate_object(bucket, command.key)
     if isinstance(location, Failed):
@@ -157,10 +161,10 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
     if isinstance(found, Failed):
         return found
     source, newest = found.version, newest_version(counters, location)
-    failed = check_condition(command.source_condition, properties_for_conditions(found), command.source_key)
+    failed = check_condition(command.source_condition, properties_for_preconditions(found), command.source_key)
     if failed is None and command.source_revision is not None:
-        failed = check_source_unchanged(source, command.source_revision)
-    failed = failed or check_condition(command.condition, properties_for_conditions(newest), command.key)
+        failed = check_copy_source_unchanged(source, command.source_revision)
+    failed = failed or check_condition(command.condition, properties_for_preconditions(newest), command.key)
     if failed is not None or command.source_key == command.key:
         return failed or make_object_result(source, bucket.versioning, existed=True)
     # A rename needs free quota only if the source version is kept, in the bucket or in a snapshot.
@@ -210,11 +214,13 @@ def add_version_by_reference(
         restored_until_ms=source.restored_until_ms,
     )
     if isinstance(source.body, Parts):
-        write_references(counters, bucket.space, plan_copied_references(counters, bucket.space, source.body.parts))
+        write_chunk_references(
+            counters, bucket.space, plan_copied_chunk_references(counters, bucket.space, source.body.parts)
+        )
     elif isinstance(source.body, AssembledBody):
-        share_upload_parts(counters, bucket.space, source.body.upload_id, origin, bucket)
-    is_alike = storage_goal(origin, source).scheme == storage_goal(bucket, version).scheme
-    converted = is_alike and not source.ended and not is_converting(counters.rows, origin)
+        add_reference_to_upload_parts(counters, bucket.space, source.body.upload_id, origin, bucket)
+    is_alike = target_storage_format(origin, source).scheme == target_storage_format(bucket, version).scheme
+    converted = is_alike and not source.ended and not has_pending_conversion(counters.rows, origin)
     return add_version(counters, location, newest, version, converted=converted)
 
 
@@ -236,7 +242,7 @@ class UndoLog:
         return self._rows.scan(start, stop)
 
     def put(self, key: bytes, value: bytes) -> None:
-        self._save_previous_value(key)
+        self._save_previous_row_value(key)
         self._rows.put(key, value)
 
     def insert(self, key: bytes, value: bytes) -> None:
@@ -244,7 +250,7 @@ class UndoLog:
         self._rows.insert(key, value)
 
     def delete(self, key: bytes) -> None:
-        self._save_previous_value(key)
+        self._save_previous_row_value(key)
         self._rows.delete(key)
 
     def undo(self) -> None:
@@ -256,7 +262,7 @@ class UndoLog:
                 self._rows.delete(key)
         self.is_undone = True
 
-    def _save_previous_value(self, key: bytes) -> None:
+    def _save_previous_row_value(self, key: bytes) -> None:
         if key not in self._previous_values:
             self._previous_values[key] = self._rows.get(key)
 

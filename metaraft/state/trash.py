@@ -28,18 +28,18 @@ from metaraft.rows.schema import (
     PartRows,
     TrashRow,
     UploadAssembly,
-    assembly_key,
     part_key,
     part_number,
     prefix_range_end,
     scheme_bytes,
     space_key,
     trash_key,
+    upload_assembly_key,
     upload_parts_prefix,
 )
 from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
-from metaraft.state.references import count_references, remove_references
+from metaraft.state.references import count_references, remove_chunk_references
 
 _decode_trash = msgspec.msgpack.Decoder(TrashRow).decode
 _decode_assembly = msgspec.msgpack.Decoder(UploadAssembly).decode
@@ -58,21 +58,23 @@ class ReleasedParts(msgspec.Struct, frozen=True):
 # ---- completed uploads
 
 
-def find_assembly(counters: Counters, space: int, upload_id: bytes) -> UploadAssembly | None:
+def find_upload_assembly(counters: Counters, space: int, upload_id: bytes) -> UploadAssembly | None:
     """Return the ASSEMBLY row of a completed upload, which counts the versions that use its parts. Returns None if no
     version uses them."""
     if len(upload_id) != UPLOAD_ID_BYTES:
         return None
-    row = counters.rows.get(assembly_key(space, upload_id))
+    row = counters.rows.get(upload_assembly_key(space, upload_id))
     return None if row is None else _decode_assembly(row)
 
 
-def share_upload_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket) -> None:
+def add_reference_to_upload_parts(
+    counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket
+) -> None:
     """Increment the number of versions that reference the parts of a completed upload.
 
     The new version is a copy from the bucket `source` to the bucket `target`, which may be the same bucket.
     """
-    assembly = find_assembly(counters, space, upload_id)
+    assembly = find_upload_assembly(counters, space, upload_id)
     assert assembly is not None, "the source of a copy has its parts"
     known = counters.state.level >= 2 and (assembly.count == 1 or assembly.bucket_id == source.bucket_id)
     only = source.bucket_id if known and source.bucket_id == target.bucket_id else 0
@@ -80,7 +82,7 @@ def share_upload_parts(counters: Counters, space: int, upload_id: bytes, source:
     _set_upload_reference_count(counters, space, upload_id, assembly, assembly.count + 1)
 
 
-def release_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
+def release_deleted_version_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
     """Release the body of a version that is being deleted. Returns the parts that must go to the trash."""
     match body:
         case Parts():
@@ -88,22 +90,22 @@ def release_body(counters: Counters, space: int, body: Body) -> ReleasedParts:
         case Inline() | DeleteMarker():
             return ReleasedParts()
         case AssembledBody(upload_id):
-            assembly = find_assembly(counters, space, upload_id)
+            assembly = find_upload_assembly(counters, space, upload_id)
             assert assembly is not None, "a version has its parts"
             if assembly.count > 1:
                 _set_upload_reference_count(counters, space, upload_id, assembly, assembly.count - 1)
                 return ReleasedParts()
-            counters.rows.delete(assembly_key(space, upload_id))
+            counters.rows.delete(upload_assembly_key(space, upload_id))
             return ReleasedParts(rows=(PartRows(upload_id),))
 
 
 def _set_upload_reference_count(
     counters: Counters, space: int, upload_id: bytes, assembly: UploadAssembly, count: int
 ) -> None:
-    counters.rows.put(assembly_key(space, upload_id), encode_row(msgspec.structs.replace(assembly, count=count)))
+    counters.rows.put(upload_assembly_key(space, upload_id), encode_row(msgspec.structs.replace(assembly, count=count)))
 
 
-def add_trash(counters: Counters, space: int, revision: int, trash: TrashRow) -> None:
+def write_trash_row(counters: Counters, space: int, revision: int, trash: TrashRow) -> None:
     """Write the trash row that lists the parts which the mutation `revision` has removed, so that their chunk
     references are released later. An empty row is not written. Call this once per mutation."""
     if trash.rows or [part for part in trash.parts if part.chunks]:
@@ -129,7 +131,7 @@ def process_trash(counters: Counters, space: int, command: ReleaseChunkReference
         else:
             counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(key, stop)
-    remove_references(counters, space, revision, counts)
+    remove_chunk_references(counters, space, revision, counts)
     return ReferencesReleased(counts.total(), more=row is not None)
 
 
@@ -140,13 +142,13 @@ def _drain_trash_row(
 
     Returns the unused part of `left`, and the remainder of the row or None if the row is empty.
     """
-    taken, parts = _split_parts(trash.parts, left)
+    taken, parts = _split_parts_at_reference_limit(trash.parts, left)
     count_references(taken, counts)
     for part in taken:
         left -= len(part.chunks)
     rows = list(trash.rows)
     while rows and left:
-        left, rest = _drain_upload_parts(counters, space, rows.pop(0), left, counts)
+        left, rest = _drain_upload_part_references(counters, space, rows.pop(0), left, counts)
         if rest is not None:
             rows.insert(0, rest)
     if not parts and not rows:
@@ -154,7 +156,7 @@ def _drain_trash_row(
     return left, msgspec.structs.replace(trash, parts=parts, rows=tuple(rows))
 
 
-def _split_parts(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
+def _split_parts_at_reference_limit(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
     """Split `parts` into the parts that have the first `limit` chunk references, and the parts that have the remaining
     references."""
     for index, part in enumerate(parts):
@@ -166,7 +168,7 @@ def _split_parts(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...],
     return parts, ()
 
 
-def _drain_upload_parts(
+def _drain_upload_part_references(
     counters: Counters, space: int, rows: PartRows, left: int, counts: _ReferenceCounts
 ) -> tuple[int, PartRows | None]:
     """Move up to `left` chunk references from the separately stored parts of an upload to `counts`.
@@ -179,18 +181,18 @@ def _drain_upload_parts(
         while (row := counters.rows.first(heads, prefix_range_end(heads))) is not None:
             if left == 0:
                 return 0, rows
-            left, _ = _drain_part(counters, space, upload_id, part_number(row[0]), left, counts)
+            left, _ = _drain_part_references(counters, space, upload_id, part_number(row[0]), left, counts)
         return left, None
     for index, number in enumerate(numbers):
         if left == 0:
             return 0, PartRows(upload_id, numbers[index:])
-        left, more = _drain_part(counters, space, upload_id, number, left, counts)
+        left, more = _drain_part_references(counters, space, upload_id, number, left, counts)
         if more:
             return 0, PartRows(upload_id, numbers[index:])
     return left, None
 
 
-def _drain_part(
+def _drain_part_references(
     counters: Counters, space: int, upload_id: bytes, number: int, left: int, counts: _ReferenceCounts
 ) -> tuple[int, bool]:
     """Move up to `left` chunk references of one part to `counts`. Delete the part's rows if no references remain.

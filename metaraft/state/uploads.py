@@ -22,25 +22,25 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import AssembledBody, Bucket, Upload, Version
 from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import (
     PartRows,
     TrashRow,
     UploadAssembly,
-    assembly_key,
     prefix_range_end,
+    upload_assembly_key,
     upload_key,
     upload_parts_prefix,
 )
-from metaraft.state.classes import resolve_storage_class, update_class_counts
+from metaraft.state.classes import resolve_storage_class, update_storage_class_counts
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
 from metaraft.state.locks import lock_for_new_version
 from metaraft.state.originals import resolve_imported_version_identity
 from metaraft.state.parts import OpenUpload, find_upload, read_parts_metadata
 from metaraft.state.replication_backlog import check_replica_not_superseded, replication_state_for_origin
-from metaraft.state.trash import add_trash, find_assembly
+from metaraft.state.trash import find_upload_assembly, write_trash_row
 from metaraft.state.versions import (
     ObjectLocation,
     add_version,
@@ -51,7 +51,7 @@ from metaraft.state.versions import (
     locate_object,
     make_object_result,
     newest_version,
-    properties_for_conditions,
+    properties_for_preconditions,
     resolve_write_location,
 )
 
@@ -97,7 +97,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
     row_key = upload_key(space, location.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))
     update_key_use_counts(counters, None, upload)
-    update_class_counts(counters, upload, 1)
+    update_storage_class_counts(counters, upload, 1)
     return UploadDone(upload)
 
 
@@ -105,7 +105,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     """Assemble the listed parts of an upload into an object."""
     found = find_upload(counters, bucket, command.key, command.upload_id)
     if isinstance(found, Failed):
-        return _find_earlier_completion(counters, bucket, command) or found
+        return _find_completed_upload_result(counters, bucket, command) or found
     upload = found.upload
     if not command.parts or any(one >= other for one, other in zip(command.parts, command.parts[1:], strict=False)):
         return refused("BadCommand", "an object is made of one part at least, and their numbers ascend")
@@ -132,7 +132,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
             return admitted
         original = admitted
     failed = check_condition(
-        command.condition, properties_for_conditions(newest), command.key
+        command.condition, properties_for_preconditions(newest), command.key
     ) or check_can_add_version(counters, location, newest, 0, original)
     failed = failed or check_named_key_usable(counters, upload.encryption)
     failed = check_replica_not_superseded(upload.origin, newest and newest.version) or failed
@@ -157,15 +157,17 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         encryption=_encryption_of_completed_upload(upload, command),
         storage_class=upload.storage_class,
     )
-    assembly = UploadAssembly(1, version.revision, properties_for_conditions(newest) is not None, bucket.versioning)
+    assembly = UploadAssembly(1, version.revision, properties_for_preconditions(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
     update_key_use_counts(counters, upload, None)
-    update_class_counts(counters, upload, -1)
+    update_storage_class_counts(counters, upload, -1)
     _refund_parts_quota(counters, found)
-    counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
+    counters.rows.insert(upload_assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
-    converted = all(map(storage_goal(bucket, version).has_target_scheme, (heads[number] for number in command.parts)))
+    converted = all(
+        map(target_storage_format(bucket, version).has_target_scheme, (heads[number] for number in command.parts))
+    )
     return add_version(counters, location, newest, version, rows, converted=converted, original=original)
 
 
@@ -177,13 +179,13 @@ def _encryption_of_completed_upload(upload: Upload, command: CompleteUpload) -> 
     )
 
 
-def _find_earlier_completion(counters: Counters, bucket: Bucket, command: CompleteUpload) -> ObjectDone | None:
+def _find_completed_upload_result(counters: Counters, bucket: Bucket, command: CompleteUpload) -> ObjectDone | None:
     """Return the original result of an upload that is already completed, or None if its version does not exist any
     more."""
     location = locate_object(bucket, command.key)
     if isinstance(location, Failed):
         return None
-    assembly = find_assembly(counters, bucket.space, _stored_upload_id(counters, location, command.upload_id))
+    assembly = find_upload_assembly(counters, bucket.space, _stored_upload_id(counters, location, command.upload_id))
     if assembly is None:
         return None
     # Metadata revisions are unique, so this lookup finds no version if the upload belongs to another object key.
@@ -198,7 +200,7 @@ def _stored_upload_id(counters: Counters, location: ObjectLocation, upload_id: b
 
     If the version was rewritten, its parts are stored under a later id with the same nonce.
     """
-    if counters.state.level < 3 or find_assembly(counters, location.bucket.space, upload_id) is not None:
+    if counters.state.level < 3 or find_upload_assembly(counters, location.bucket.space, upload_id) is not None:
         return upload_id
     newest = newest_version(counters, location)
     stored = newest.version.body.upload_id if newest and isinstance(newest.version.body, AssembledBody) else upload_id
@@ -224,12 +226,12 @@ def delete_upload(counters: Counters, found: OpenUpload) -> int:
     revision = counters.next_revision(bucket.space)
     counters.rows.delete(found.row_key)
     update_key_use_counts(counters, upload, None)
-    update_class_counts(counters, upload, -1)
+    update_storage_class_counts(counters, upload, -1)
     _refund_parts_quota(counters, found)
     heads = upload_parts_prefix(bucket.space, upload.upload_id)
     if counters.rows.first(heads, prefix_range_end(heads)) is not None:
         trash = TrashRow(bucket.bucket_id, upload.key, 0, (), (PartRows(upload.upload_id),))
-        add_trash(counters, bucket.space, revision, trash)
+        write_trash_row(counters, bucket.space, revision, trash)
     return revision
 
 

@@ -32,34 +32,37 @@ from metaraft.protocol.model import AssembledBody, Bucket, DeleteMarker, Parts, 
 from metaraft.protocol.new_ids import new_version_id
 from metaraft.protocol.originals import NULL_VERSION_ID, ORIGINALS_LEVEL, OriginalAttributes
 from metaraft.protocol.results import Failed, ObjectDone, refused
-from metaraft.protocol.rewrites import is_certainly_in_target_format, storage_goal
-from metaraft.rows.bucket_snapshots.versions import HeadRevisions, must_preserve, preserved_version_key
-from metaraft.rows.bucket_snapshots.view import view_of_alias
+from metaraft.protocol.rewrites import is_certainly_in_target_format, target_storage_format
+from metaraft.rows.bucket_snapshots.versions import HeadRevisions, must_preserve_version, preserved_version_key
+from metaraft.rows.bucket_snapshots.view import bucket_view_of_alias
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import quota_refusal, removal_frees_quota
 from metaraft.rows.schema import (
     PartRows,
     TrashRow,
-    invalid_object_key,
+    invalid_object_key_reason,
     null_version_key,
     version_key,
     versions_prefix,
     versions_range_end,
 )
-from metaraft.rows.version_ids import candidate_revisions, version_id_index_key
+from metaraft.rows.version_ids import candidate_revisions_of_version, version_id_index_key
 from metaraft.state.bucket_snapshots.history import record_change_time
-from metaraft.state.bucket_snapshots.preserving import preserve_current_and_null_revisions, preserve_version
-from metaraft.state.classes import update_class_counts
+from metaraft.state.bucket_snapshots.preserving import (
+    preserve_current_and_null_revisions,
+    preserve_version_for_snapshots,
+)
+from metaraft.state.classes import update_storage_class_counts
 from metaraft.state.conversion import start_version_conversion
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import check_feed_not_full, record_version_added, record_version_removed
 from metaraft.state.key_uses import check_named_key_usable, update_key_use_counts
 from metaraft.state.locks import check_lock_allows_removal, invalid_lock
-from metaraft.state.replication_backlog import remove_from_backlogs, replicate_new_version
+from metaraft.state.replication_backlog import remove_version_from_backlogs, replicate_new_version
 from metaraft.state.replication_resending import replicate_newly_current_version
 from metaraft.state.rewrite_queue import remove_from_rewrite_queue
-from metaraft.state.trash import ReleasedParts, add_trash, release_body
-from metaraft.state.twins import release_restored_twin
+from metaraft.state.trash import ReleasedParts, release_deleted_version_body, write_trash_row
+from metaraft.state.twins import release_restored_shared_content
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 _decode_revision = msgspec.msgpack.Decoder(int).decode
@@ -97,7 +100,7 @@ class VersionRow(msgspec.Struct, frozen=True, gc=False):
 
 def locate_object(bucket: Bucket, key: str) -> ObjectLocation | Failed:
     """Return the location of an object key in a bucket, or the error InvalidKey if the key is not valid."""
-    if (reason := invalid_object_key(key, encoded := key.encode())) is not None:
+    if (reason := invalid_object_key_reason(key, encoded := key.encode())) is not None:
         return refused("InvalidKey", reason)
     return ObjectLocation(bucket, key, versions_prefix(bucket.space, bucket.bucket_id, encoded))
 
@@ -170,7 +173,7 @@ def find_specified_version(
     revision."""
     if which.revision is None:
         return _find_null_version(counters, location, newest)
-    for revision in candidate_revisions(counters.rows, location.versions, which):
+    for revision in candidate_revisions_of_version(counters.rows, location.versions, which):
         found = find_version_by_revision(counters, location, revision)
         if found is not None and which.matches(revision, found.version.null, found.version.stored_id):
             return found
@@ -209,7 +212,7 @@ def find_readable_version(
     if isinstance(location, ObjectLocation):
         newest = newest_version(counters, location)
         found = newest if which is None else find_specified_version(counters, location, which, newest)
-    return _require_readable(found, bucket.name, key, which)
+    return _require_readable_version(found, bucket.name, key, which)
 
 
 def find_copy_source(
@@ -227,19 +230,19 @@ def find_copy_source(
     elif counters.state.level < 3:
         return bucket
     else:
-        view = view_of_alias(counters.rows, space, name, (counters.state, counters.revision(space)))
+        view = bucket_view_of_alias(counters.rows, space, name, (counters.state, counters.revision(space)))
         if type(view) is Failed:
             return view
         bucket, row = view.bucket, None
-        if invalid_object_key(key, encoded := key.encode()) is None:
+        if invalid_object_key_reason(key, encoded := key.encode()) is None:
             row = view.current_version_row(encoded) if which is None else view.specified_version_row(encoded, which)
-        found = _require_readable(
+        found = _require_readable_version(
             None if row is None else VersionRow(row[0], view.decode_version(row)), name, key, which
         )
     return found if type(found) is Failed else (bucket, found)
 
 
-def _require_readable(
+def _require_readable_version(
     found: VersionRow | None, bucket: str, key: str, which: VersionSelector | None
 ) -> VersionRow | Failed:
     if found is None or (which is None and found.is_marker):
@@ -252,7 +255,7 @@ def _require_readable(
     return found
 
 
-def properties_for_conditions(found: VersionRow | None) -> ConditionTarget | None:
+def properties_for_preconditions(found: VersionRow | None) -> ConditionTarget | None:
     """Return the ETag, date and size that conditional requests compare, or None if there is no version or it is a
     delete marker."""
     if found is None or found.is_marker:
@@ -270,7 +273,7 @@ def creates_null_version(bucket: Bucket, original: OriginalAttributes | None = N
     return bucket.versioning != "enabled"
 
 
-def check_prefix_not_busy(bucket: Bucket, key: str) -> Failed | None:
+def check_key_not_reserved_by_job(bucket: Bucket, key: str) -> Failed | None:
     """Return the error PrefixBusy if a running rename or clone job has reserved this key, or None."""
     if not key.startswith(bucket.busy):
         return None
@@ -292,7 +295,7 @@ def check_can_add_version(
     The error is PrefixBusy if a job has reserved the key, FeedFull if the change feed is full, and QuotaExceeded if the
     version does not fit into a quota.
     """
-    if location.bucket.busy and (failed := check_prefix_not_busy(location.bucket, location.key)) is not None:
+    if location.bucket.busy and (failed := check_key_not_reserved_by_job(location.bucket, location.key)) is not None:
         return failed
     if location.bucket.feed and (failed := check_feed_not_full(counters, location.bucket)) is not None:
         return failed
@@ -300,7 +303,7 @@ def check_can_add_version(
         return None
     null = _find_null_version(counters, location, newest) if creates_null_version(location.bucket, original) else None
     replaced = (
-        properties_for_conditions(null)
+        properties_for_preconditions(null)
         if null and removal_frees_quota(counters.rows, location.bucket, null.version.revision)
         else None
     )
@@ -333,7 +336,7 @@ def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoid
     assert not version.ended, "a copy of an ended version has not ended"
     row_key = version_key(location.versions, version.revision)
     if original is not None:
-        version = _with_original_identity(bucket, version, original)
+        version = _with_original_id_date_and_etag(bucket, version, original)
         if (id_row := version_id_index_key(row_key, version)) is not None:
             rows.insert(id_row, b"")
     if not (version.null or version.stored_id) and counters.state.level >= ORIGINALS_LEVEL:
@@ -355,27 +358,27 @@ def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoid
         version = replicate_new_version(counters, bucket, location.key, version, newest and newest.version, send=send)
     rows.insert(row_key, encode_row(version))
     if not is_certainly_in_target_format(bucket, version):
-        goal = storage_goal(bucket, version)
+        goal = target_storage_format(bucket, version)
         if type(version.body) is not AssembledBody:
             converted = type(version.body) is not Parts or all(map(goal.has_target_scheme, version.body.parts))
         if (goal.needs_new_chunks or not converted) and counters.state.level >= 2:
             start_version_conversion(counters, bucket, row_key, version.revision)
-    _add_usage(counters, bucket, version, 1)
+    _add_version_usage(counters, bucket, version, 1)
     if version.encryption:
         update_key_use_counts(counters, None, version)
     if version.storage_class:
-        update_class_counts(counters, version, 1)
+        update_storage_class_counts(counters, version, 1)
     if released.parts or released.rows or unlisted:
         revision = 0 if replaced is None else replaced.version.revision
         trash = TrashRow(bucket.bucket_id, location.key, revision, released.parts, released.rows + unlisted)
-        add_trash(counters, bucket.space, version.revision, trash)
+        write_trash_row(counters, bucket.space, version.revision, trash)
     if bucket.feed:
         record_version_added(counters, bucket, location.key, version)
     existed = newest is not None and type(newest.version.body) is not DeleteMarker
     return make_object_result(version, bucket.versioning, existed=existed, lifecycle=bucket.lifecycle)
 
 
-def _with_original_identity(bucket: Bucket, version: Version, original: OriginalAttributes) -> Version:
+def _with_original_id_date_and_etag(bucket: Bucket, version: Version, original: OriginalAttributes) -> Version:
     null = creates_null_version(bucket, original)
     etag = "" if type(version.body) is DeleteMarker else original.etag or version.etag
     return msgspec.structs.replace(
@@ -413,7 +416,7 @@ def remove_version(
             rows.delete(location.null_row_key)
     if released.parts or released.rows:
         trash = TrashRow(location.bucket.bucket_id, location.key, found.version.revision, released.parts, released.rows)
-        add_trash(counters, location.bucket.space, revision, trash)
+        write_trash_row(counters, location.bucket.space, revision, trash)
     if location.bucket.feed:
         record_version_removed(counters, location.bucket, location.key, found.version)
     if location.bucket.replication and found.row_key == newest.row_key:
@@ -451,15 +454,15 @@ def _delete_version_row(
     """
     counters.rows.delete(found.row_key)
     if location.bucket.replication:
-        remove_from_backlogs(counters, location.bucket, location.key, found.version)
-    _add_usage(counters, location.bucket, found.version, -1)
-    if not must_preserve(location.bucket, found.version.revision):
-        return release_version(counters, location.bucket, found)
-    preserve_version(counters, location.bucket, found.row_key, found.version, revision)
+        remove_version_from_backlogs(counters, location.bucket, location.key, found.version)
+    _add_version_usage(counters, location.bucket, found.version, -1)
+    if not must_preserve_version(location.bucket, found.version.revision):
+        return release_deleted_version(counters, location.bucket, found)
+    preserve_version_for_snapshots(counters, location.bucket, found.row_key, found.version, revision)
     return _NOTHING_RELEASED
 
 
-def release_version(counters: Counters, bucket: Bucket, found: VersionRow) -> ReleasedParts:
+def release_deleted_version(counters: Counters, bucket: Bucket, found: VersionRow) -> ReleasedParts:
     """Update the counts and indexes that refer to a version whose row has been deleted permanently.
 
     Returns the parts that must go to the trash. Their chunk references are removed later.
@@ -467,17 +470,17 @@ def release_version(counters: Counters, bucket: Bucket, found: VersionRow) -> Re
     version = found.version
     if version.encryption:
         update_key_use_counts(counters, version, None)
-    release_restored_twin(counters, bucket, version)
+    release_restored_shared_content(counters, bucket, version)
     if version.stored_id and (id_row := version_id_index_key(found.row_key, version)) is not None:
         counters.rows.delete(id_row)
     if version.storage_class:
-        update_class_counts(counters, version, -1)
-    released = release_body(counters, bucket.space, version.body)
+        update_storage_class_counts(counters, version, -1)
+    released = release_deleted_version_body(counters, bucket.space, version.body)
     drafts = remove_from_rewrite_queue(counters, bucket, found.row_key)
     return ReleasedParts(released.parts, released.rows + drafts) if drafts else released
 
 
-def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
+def _add_version_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:
     if type(body := version.body) is not DeleteMarker:
         counters.add_usage(bucket, version.owner, sign * version.size, sign)
         if isinstance(body, (Parts, AssembledBody)) and body.saved_bytes:

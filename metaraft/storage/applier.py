@@ -153,7 +153,7 @@ class Database(Protocol):
         """Commit the open transaction. Blocks. Raises OSError if the drive fails or is full."""
 
 
-class _WorkKind(Enum):
+class _ApplyWorkKind(Enum):
     HEAVY = auto()
     LIGHT = auto()
     OBJECT_WRITES = auto()
@@ -163,8 +163,8 @@ class _WorkKind(Enum):
     """Like OBJECT_WRITES, but too many to execute on the event loop."""
 
 
-_IN_THREAD = frozenset({_WorkKind.HEAVY, _WorkKind.MANY_OBJECT_WRITES})
-_STAYING_OPEN = frozenset({_WorkKind.OBJECT_WRITES, _WorkKind.MANY_OBJECT_WRITES})
+_IN_THREAD = frozenset({_ApplyWorkKind.HEAVY, _ApplyWorkKind.MANY_OBJECT_WRITES})
+_STAYING_OPEN = frozenset({_ApplyWorkKind.OBJECT_WRITES, _ApplyWorkKind.MANY_OBJECT_WRITES})
 
 
 @dataclass(slots=True)
@@ -192,11 +192,11 @@ def _decode_entries(entries: Sequence[Entry]) -> list[Entry]:
     return decoded
 
 
-def _classify_work(entries: Sequence[Entry], size: int) -> _WorkKind:
-    work = _WorkKind.OBJECT_WRITES
+def _classify_entries_to_apply(entries: Sequence[Entry], size: int) -> _ApplyWorkKind:
+    work = _ApplyWorkKind.OBJECT_WRITES
     for entry in entries:
         if not isinstance(entry, DecodedEntry):
-            work = _WorkKind.LIGHT
+            work = _ApplyWorkKind.LIGHT
             continue
         for envelope in entry.batch.envelopes:
             command = envelope.command
@@ -204,11 +204,11 @@ def _classify_work(entries: Sequence[Entry], size: int) -> _WorkKind:
                 size -= len(command.body.data)
             elif type(command) not in _OBJECT_WRITES:
                 if command.heavy:
-                    return _WorkKind.HEAVY
-                work = _WorkKind.LIGHT
+                    return _ApplyWorkKind.HEAVY
+                work = _ApplyWorkKind.LIGHT
     if size <= INLINE_BYTES_MAX:
         return work
-    return _WorkKind.MANY_OBJECT_WRITES if work is _WorkKind.OBJECT_WRITES else _WorkKind.HEAVY
+    return _ApplyWorkKind.MANY_OBJECT_WRITES if work is _ApplyWorkKind.OBJECT_WRITES else _ApplyWorkKind.HEAVY
 
 
 class Applier:
@@ -298,7 +298,7 @@ class Applier:
             if index >= self.applied + LINGER_ENTRIES_MAX:
                 self._hurried.set()
 
-    def apply_without_delay(self, index: int) -> None:
+    def apply_entries_without_delay(self, index: int) -> None:
         """Apply the entries up to `index` without the usual batching delay, because a client is waiting for them."""
         if index > self._hurry_to:
             self._hurry_to = index
@@ -312,13 +312,13 @@ class Applier:
             self._read_to = max(self._read_to, index)
             self._wake_apply_loop()
 
-    async def wait_applied(self, index: int) -> None:
+    async def wait_until_index_applied(self, index: int) -> None:
         """Wait until the entries up to `index` are applied, and skip their batching delay.
 
         Returns immediately if too many entries are still missing.
         """
         while self.applied < index <= self.applied + SLICE_ENTRIES_MAX:
-            self.apply_without_delay(index)
+            self.apply_entries_without_delay(index)
             self.record_pending_read(index)
             await self._awaiting.park()
 
@@ -428,7 +428,7 @@ class Applier:
         if transaction.failure is not None:
             raise transaction.failure
 
-    def _read_entries_after(self, index: int) -> tuple[list[Entry], int, _WorkKind]:
+    def _read_entries_after(self, index: int) -> tuple[list[Entry], int, _ApplyWorkKind]:
         """Return the next group of committed entries after `index`, their total size, and the kind of work they
         need."""
         first = index + 1
@@ -441,12 +441,12 @@ class Applier:
             if (batch := self._proposed(entry.index, entry.term)) is not None:
                 entries[at] = DecodedEntry(entry.index, entry.term, entry.data, batch)
         if is_long:
-            return entries, size, _WorkKind.HEAVY
+            return entries, size, _ApplyWorkKind.HEAVY
         entries = _decode_entries(entries)
-        return entries, size, _classify_work(entries, size)
+        return entries, size, _classify_entries_to_apply(entries, size)
 
     def _execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Execute the entries on the event loop, under the monitor for slow syncs (`SyncWatch`).
+        """Execute the entries on the event loop, under the monitor for slow syncs (`SlowSyncMonitor`).
 
         The first uncached pages can block the event loop. The monitor then notifies the other members that this member
         is still running.

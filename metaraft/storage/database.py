@@ -48,8 +48,8 @@ from metaraft.rows.lmdb import (
     convert_lmdb_error,
     open_environment,
     translate_lmdb_errors,
-    tree_bytes,
     used_bytes,
+    used_tree_page_bytes,
 )
 from metaraft.rows.lock_table import create_lock_table, folder_with_lock_table
 from metaraft.rows.schema import APPLIED_KEY, MEMBERSHIP_KEY, SCHEMA, Reader, Rows
@@ -61,7 +61,7 @@ from metaraft.storage import inspect
 from metaraft.storage.applier import DecodedEntry
 from metaraft.storage.divergence import HASH_POINT_INTERVAL_MS, HASH_POINTS_PER_REPORT
 from metaraft.storage.drive_thread import DriveThread
-from metaraft.storage.inspect import AppliedRow, ScrubResult, check_cluster, set_hash_to_bytes
+from metaraft.storage.inspect import AppliedRow, ScrubResult, check_database_cluster_id, set_hash_to_bytes
 from metaraft.storage.preview import InMemoryPreview
 from metaraft.storage.quarantine import raise_if_quarantined
 from metaraft.storage.read_ahead import ReadAhead
@@ -212,7 +212,7 @@ class Store:
         """Create the state machine from the last committed rows."""
         with translate_lmdb_errors(self._directory), self._env.begin(write=True, buffers=True) as txn:
             rows = GapVerifyingRows(txn, 0, GapVerifier(self._tree, self._tree.read_root(txn.id() - 1)))
-            applied = inspect.read_applied(rows)
+            applied = inspect.read_applied_index_row(rows)
             self._rows = _CurrentRows(rows)
             self._machine = Machine(self._rows)
         self._second = self._machine.state_time_ms // HASH_POINT_INTERVAL_MS
@@ -266,7 +266,7 @@ class Store:
                 if initial_membership != NO_MEMBERS:
                     rows.put(MEMBERSHIP_KEY, encode_row(initial_membership))
                 rows.put_local(inspect.FORMAT_KEY, _encode(inspect.DatabaseFormat(SCHEMA, cluster_id)))
-                _write_applied_row(rows, 0 if origin is None else ORIGIN_INDEX, 0)
+                _write_applied_index_row(rows, 0 if origin is None else ORIGIN_INDEX, 0)
             env.sync(True)
         sync_directory(new)
         new.replace(directory)
@@ -308,7 +308,7 @@ class Store:
             opened.callback(env.close)
             _restore_file_length(directory, env)
             with translate_lmdb_errors(directory), env.begin() as txn:
-                check_cluster(LmdbReader(txn), directory, cluster_id)
+                check_database_cluster_id(LmdbReader(txn), directory, cluster_id)
             store = cls(directory, env, lock, limits or Limits(), initial_membership)
             store.lock_table = table
             opened.pop_all()
@@ -317,7 +317,7 @@ class Store:
     def close(self) -> None:
         """Close the files, without a sync or a commit."""
         if self._open is not None and self._is_in_thread:
-            self._abort(self._open.txn)
+            self._abort_transaction(self._open.txn)
         self._thread.close()
         self.readers.join()
         self._env.close()
@@ -330,7 +330,9 @@ class Store:
 
         Afterwards the only use of `other` is to close it, once `has_open_readers` is false.
         """
-        self.spools.fail_copies(Unavailable("CopyStopped", "the database was compacted while it was being copied"))
+        self.spools.fail_running_database_copies(
+            Unavailable("CopyStopped", "the database was compacted while it was being copied")
+        )
         self._env, other._env = other._env, self._env
         self._tree, other._tree, self._gaps = other._tree, self._tree, None
         self.readers.tree = self._tree
@@ -346,7 +348,8 @@ class Store:
 
     @property
     def has_open_readers(self) -> bool:
-        """Whether any long-running read transaction is open: one from `reader`, `open_preview` or `open_for_copy`."""
+        """Whether any long-running read transaction is open: one from `reader`, `open_in_memory_preview` or
+        `open_tree_for_copying`."""
         return bool(self._open_readers)
 
     @contextlib.contextmanager
@@ -383,7 +386,7 @@ class Store:
             results = [self._execute_entry(begun, entry) for entry in entries]
         except BaseException:
             with self._disable_writes_on_error():
-                self._abort(begun.txn)
+                self._abort_transaction(begun.txn)
                 raise
         self._open = begun
         return results
@@ -400,7 +403,7 @@ class Store:
         elif is_command_batch(entry.data):
             results = self._machine.apply(entry.data)
         elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-            self._machine.change_members(entry.index, entry.data, self._initial_membership)
+            self._machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
             self._has_new_members = True
         if (second := self._machine.state_time_ms // HASH_POINT_INTERVAL_MS) != self._second:
             self._second = second
@@ -423,7 +426,7 @@ class Store:
             self._thread.call(begin)
         return self._thread
 
-    def _abort(self, txn: "lmdb.Transaction[memoryview]") -> None:
+    def _abort_transaction(self, txn: "lmdb.Transaction[memoryview]") -> None:
         if self._is_in_thread:
             self._thread.call(txn.abort)
         else:
@@ -455,7 +458,7 @@ class Store:
                     self._machine.flush()
                     bookmark = self.scrub.build_saved_progress(done.rows.changes, done.applied, done.rows.set_hash)
                     bookkeeping = min(self.acknowledged, done.applied), self.verified_ms, bookmark
-                    _write_applied_row(done.rows, done.applied, done.term, *bookkeeping)
+                    _write_applied_index_row(done.rows, done.applied, done.term, *bookkeeping)
                 if done.landmarks is not self.landmarks:
                     done.rows.put_local(inspect.LANDMARKS_KEY, _encode((self._cluster_id, done.landmarks)))
             except BaseException:
@@ -475,7 +478,7 @@ class Store:
         self.level = self._machine.level
         self.revision = self._machine.revision()
         with translate_lmdb_errors(self._directory):
-            self.used_bytes, self.tree_bytes = used_bytes(self._env), tree_bytes(self._env)
+            self.used_bytes, self.tree_bytes = used_bytes(self._env), used_tree_page_bytes(self._env)
         self.pages.is_large = self.tree_bytes > self._cached_bytes_max
         self._read_ahead.is_allowed = not self.pages.is_large
         if self._has_new_members:
@@ -517,7 +520,7 @@ class Store:
         """Run an encoded `QueryRequest` with the given reader of this database's rows."""
         return dispatch.run_query(rows, query, self._scan_rows_max, 1000 * int(time.monotonic() - self._applied_at))
 
-    def open_preview(self) -> InMemoryPreview:
+    def open_in_memory_preview(self) -> InMemoryPreview:
         """Return a view of the applied rows on which later entries can be executed in memory. The caller must close it.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
@@ -605,7 +608,7 @@ class Store:
             return inspect.verify_all_rows(txn)
 
     @contextlib.contextmanager
-    def open_for_copy(self) -> Iterator[tuple[Tree, ChangedKeySpool]]:
+    def open_tree_for_copying(self) -> Iterator[tuple[Tree, ChangedKeySpool]]:
         """Yield the database's B-tree for copying, and a queue that records the keys which later commits change.
 
         Raises Corrupt if the database is damaged, and OSError if the drive fails.
@@ -625,7 +628,7 @@ def _initialize_rows(
         rows = LmdbRows(txn, 0)
         machine.initialize_state_rows(rows, founding_level)
         return rows
-    stored = check_cluster(LmdbReader(txn), directory, origin.cluster_id)
+    stored = check_database_cluster_id(LmdbReader(txn), directory, origin.cluster_id)
     rows = LmdbRows(txn, int.from_bytes(stored.set_hash, "big"))
     origin.begin(rows)
     return rows
@@ -643,5 +646,5 @@ def _restore_file_length(directory: Path, env: lmdb.Environment) -> None:
         os.truncate(directory / DATA_FILE, size)
 
 
-def _write_applied_row(rows: LmdbRows, index: int, term: int, *bookkeeping: Any) -> None:
+def _write_applied_index_row(rows: LmdbRows, index: int, term: int, *bookkeeping: Any) -> None:
     rows.put_local(APPLIED_KEY, _encode(AppliedRow(index, set_hash_to_bytes(rows.set_hash), term, *bookkeeping)))

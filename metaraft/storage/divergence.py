@@ -60,9 +60,9 @@ class DivergenceDetector:
         self._dispute: tuple[Divergence, bytes] | None = None
         self.last_agreed_index = 0
         """The newest log index at which a majority of the members is known to have the same rows."""
-        self.set_slots(slots)
+        self.set_majority_slots(slots)
 
-    def set_slots(self, slots: Collection[int]) -> None:
+    def set_majority_slots(self, slots: Collection[int]) -> None:
         """Set the slots whose majority decides which checksum is correct.
 
         The checksums of other members are dropped, because they must not count towards that majority.
@@ -102,7 +102,7 @@ class DivergenceDetector:
 
     def set_checksum_mismatch(self, dispute: Divergence | None, leader: int) -> None:
         """Store the checksum mismatch that the leader reports, together with the checksum that counts as correct."""
-        right = None if dispute is None else dispute.correct_hash(leader, self._majority)
+        right = None if dispute is None else dispute.majority_or_leader_hash(leader, self._majority)
         if dispute is not None and right is not None:
             self._dispute = (dispute, right)
 
@@ -114,7 +114,7 @@ class DivergenceDetector:
         mine = self._known.get(dispute.index, {}).get(self._slot)
         if mine is None or mine == right:
             return None
-        return describe_difference(dispute, self._slot, mine, right, self._majority)
+        return describe_row_difference(dispute, self._slot, mine, right, self._majority)
 
     def describe_differing_members(self) -> dict[int, str]:
         """On the leader, describe each member whose rows differ, keyed by slot. A member is listed until its checksums
@@ -123,7 +123,7 @@ class DivergenceDetector:
             return {}
         dispute, right = self._dispute
         return {
-            slot: describe_difference(dispute, slot, found, right, self._majority).text
+            slot: describe_row_difference(dispute, slot, found, right, self._majority).text
             for slot, found in sorted(dispute.hashes.items())
             if slot in self._slots and found != right and not self._checksums_agree_after(slot, dispute.index)
         }
@@ -134,7 +134,7 @@ class DivergenceDetector:
         return any(hashes[slot] == hashes[mine] for hashes in later)
 
 
-def describe_difference(dispute: Divergence, slot: int, found: bytes, right: bytes, majority: int) -> Difference:
+def describe_row_difference(dispute: Divergence, slot: int, found: bytes, right: bytes, majority: int) -> Difference:
     """Describe how the rows of the member in `slot` differ from the rows that count as correct."""
     equal = [at for at, theirs in sorted(dispute.hashes.items()) if theirs == right and at != slot]
     whose = f"member{'s' if len(equal) > 1 else ''} {' and '.join(map(str, equal))}"

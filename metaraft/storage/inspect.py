@@ -88,11 +88,11 @@ def read_database_identity(rows: Reader, name: object) -> DatabaseIdentity:
             "WrongStore",
             f"the database in {name} has schema {known.schema}, but this version of Trilith reads only schema {SCHEMA}",
         )
-    applied = read_applied(rows)
+    applied = read_applied_index_row(rows)
     return DatabaseIdentity(known.cluster_id, applied.index, applied.term, applied.set_hash)
 
 
-def check_cluster(rows: Reader, name: object, cluster_id: str) -> DatabaseIdentity:
+def check_database_cluster_id(rows: Reader, name: object, cluster_id: str) -> DatabaseIdentity:
     """Check that a database belongs to this cluster, and return the result of `read_database_identity`.
 
     Raises Refused (WrongStore) if it does not, and Corrupt (RowRot) if a row is damaged.
@@ -105,7 +105,7 @@ def check_cluster(rows: Reader, name: object, cluster_id: str) -> DatabaseIdenti
     return stored
 
 
-def read_applied(rows: Reader) -> AppliedRow:
+def read_applied_index_row(rows: Reader) -> AppliedRow:
     """Read the row that records the last applied log entry. Raises Corrupt (RowRot) if it is missing or damaged."""
     row = rows.get(APPLIED_KEY)
     if row is None:
@@ -137,7 +137,7 @@ def verify_all_rows(txn: "lmdb.Transaction[bytes]") -> ScrubResult:
     Raises Corrupt if a row (RowRot), a page (StoreRot) or the combined checksum (SetHashWrong) is wrong.
     """
     total = count = 0
-    applied = read_applied(LmdbReader(txn))
+    applied = read_applied_index_row(LmdbReader(txn))
     for key, stored, _ in iter_verified_rows(txn):
         if key[0] != Kind.LOCAL:
             count += 1

@@ -28,7 +28,7 @@ class LatencyEstimate:
         return self._mean_s < INLINE_S_MAX
 
     @property
-    def has_stalled(self) -> bool:
+    def has_last_sync_stalled(self) -> bool:
         """Whether the last sync took far longer than the event loop may be blocked."""
         return self.times.last_s > _STALL_S
 

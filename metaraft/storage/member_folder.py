@@ -66,4 +66,6 @@ def create_member_files(
 
 def initial_membership(config: Config) -> Membership:
     """Return the membership with which the cluster was created."""
-    return Membership({slot: SlotAssignment(incarnation) for slot, incarnation in config.first_incarnations.items()})
+    return Membership(
+        {slot: SlotAssignment(incarnation) for slot, incarnation in config.founding_member_incarnations.items()}
+    )

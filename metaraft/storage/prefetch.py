@@ -240,7 +240,7 @@ def _keys_for_add_holders(_: _KeyLookupContext, space: int, command: AddHolders)
     return _chunk_keys(space, command.scheme, command.chunks)
 
 
-def _keys_for_release_references(
+def _keys_for_chunk_reference_release(
     planning: _KeyLookupContext, space: int, command: ReleaseChunkReferences
 ) -> list[bytes]:
     keys = planning.trashed.setdefault(space, _trashed_chunk_keys(planning.rows, space))
@@ -281,7 +281,7 @@ _KEY_FUNCTIONS: dict[type[msgspec.Struct], Callable[[_KeyLookupContext, int, Any
     DeleteObjects: _keys_for_deletions,
     ApplyExpiries: _keys_for_deletions,
     AddHolders: _keys_for_add_holders,
-    ReleaseChunkReferences: _keys_for_release_references,
+    ReleaseChunkReferences: _keys_for_chunk_reference_release,
     MarkGarbage: _keys_for_mark_garbage,
     DropGarbage: _keys_for_drop_garbage,
 }

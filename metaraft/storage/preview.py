@@ -17,7 +17,14 @@ from metaraft.query.dispatch import QueryAnswer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Membership, is_command_batch
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, translate_lmdb_errors, tree_bytes
+from metaraft.rows.lmdb import (
+    DATA_FILE,
+    LmdbReader,
+    LmdbRows,
+    open_environment,
+    translate_lmdb_errors,
+    used_tree_page_bytes,
+)
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import APPLIED_KEY, Reader
 from metaraft.rows.tree import Tree
@@ -26,7 +33,7 @@ from metaraft.state.machine import Machine, read_membership
 from metaraft.storage.inspect import (
     AppliedRow,
     DatabaseIdentity,
-    read_applied,
+    read_applied_index_row,
     read_database_identity,
     set_hash_to_bytes,
 )
@@ -48,7 +55,7 @@ class InMemoryPreview:
         with translate_lmdb_errors(directory):
             self._txn, gaps = tree.begin()
             self.rows = _OverlayRows(GapVerifyingReader(self._txn, gaps))
-            stored = read_applied(self.rows)
+            stored = read_applied_index_row(self.rows)
             self.applied, self._term = stored.index, stored.term
             self.machine = Machine(self.rows)
 
@@ -65,7 +72,7 @@ class InMemoryPreview:
                 if is_command_batch(entry.data):
                     self.machine.apply(entry.data)
                 elif entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-                    self.machine.change_members(entry.index, entry.data, self._initial_membership)
+                    self.machine.apply_membership_change(entry.index, entry.data, self._initial_membership)
                 self.applied, self._term = entry.index, entry.term
             self.machine.flush()
 
@@ -77,7 +84,7 @@ class InMemoryPreview:
     @property
     def size(self) -> int:
         """The approximate size of a copy of this database, in bytes."""
-        return tree_bytes(self._txn)
+        return used_tree_page_bytes(self._txn)
 
     def make_copy_function(self) -> Callable[[Path], DatabaseIdentity]:
         """Return a blocking function that writes the current rows to a file, as a compact database.
@@ -93,7 +100,7 @@ class InMemoryPreview:
                 _write_compact_copy(self._env, Path(draft, DATA_FILE))
                 with closing(open_environment(Path(draft), self._map_bytes, create=False)) as env:
                     with env.begin(write=True) as txn:
-                        rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbReader(txn)).set_hash))
+                        rows = LmdbRows(txn, int.from_bytes(read_applied_index_row(LmdbReader(txn)).set_hash))
                         for key, value in changes:
                             if value is not None:
                                 rows.put(key, value)

@@ -81,22 +81,22 @@ class ScrubChecksum:
         """The sum of the hashes of the counted rows, in their current state."""
         return self._sum % SET_HASH_MODULUS
 
-    def set_hash_after(self, changes: Sequence[RowChange]) -> int:
+    def set_hash_after_changes(self, changes: Sequence[RowChange]) -> int:
         """Return the sum of the hashes of the counted rows as it will be once `changes` are committed."""
         return (self._sum + _sum_changes_in_range(changes, b"", self.position)) % SET_HASH_MODULUS
 
-    def begin_piece(self) -> None:
+    def begin_row_range(self) -> None:
         """Start collecting concurrent row changes, because the scrub has just begun a read transaction for its next
         range of rows."""
         self._changes_during_piece = []
 
-    def record_changes(self, changes: Sequence[RowChange]) -> None:
+    def record_row_changes(self, changes: Sequence[RowChange]) -> None:
         if self._changes_during_piece is not None:
             self._changes_during_piece += changes
         if self.position:
-            self._sum = self.set_hash_after(changes)
+            self._sum = self.set_hash_after_changes(changes)
 
-    def end_piece(self, position: bytes, rows: int, total: int) -> None:
+    def end_row_range(self, position: bytes, rows: int, total: int) -> None:
         """Add a range of rows that the scrub has finished reading: `rows` rows up to the key `position`, whose hashes
         summed to `total` when the read transaction began."""
         assert self._changes_during_piece is not None, "end_piece was called without begin_piece"
@@ -152,7 +152,7 @@ class Scrub:
 
         The estimate is the duration of the last scrub, or else an extrapolation from the current one.
         """
-        running_s = self._running_s()
+        running_s = self._scrub_running_time_s()
         if self._took_s or running_s < BOOKMARK_INTERVAL_S:
             return max(self._took_s, running_s if self._took_s else 0.0)
         return running_s * max(1.0, rows / max(1, self.rows))
@@ -175,7 +175,7 @@ class Scrub:
         with self._lock:
             commit()
             self._index, self._set_hash = index, set_hash
-            self._tally.record_changes(changes)
+            self._tally.record_row_changes(changes)
 
     def switch_database(self, tree: Tree, read_ahead: ReadAhead) -> None:
         """Continue the scrub in another database file that has the same rows. Blocks until the scrub has finished its
@@ -196,7 +196,7 @@ class Scrub:
                 if not self._tally.position:
                     self._began_ms, self._began_at, self.is_continued = _wall_ms(), time.monotonic(), False
                 txn, gaps = self._tree.begin()
-                self._tally.begin_piece()
+                self._tally.begin_row_range()
             with txn, self._read_ahead:
                 faults = cold_pages.count_major_faults()
                 position, rows, total = _verify_rows_until(
@@ -205,9 +205,9 @@ class Scrub:
                 gaps.verify(self._tally.position, position or MAX_KEY)
                 # The pages just read were not cached, so prefetch the next pages during the scrub's pause.
                 if position is not None and cold_pages.count_major_faults() > faults:
-                    PrefetchingReader(self._tree, txn).prefetch_from(position)
+                    PrefetchingReader(self._tree, txn).prefetch_leaves_from_key(position)
         with self._commit_lock():
-            self._tally.end_piece(position or b"\xff", rows, total)
+            self._tally.end_row_range(position or b"\xff", rows, total)
             if position is None:
                 self._finish_scrub()
             is_unstored = time.monotonic() >= self._stored_at + BOOKMARK_INTERVAL_S
@@ -229,7 +229,7 @@ class Scrub:
             yield
 
     def _finish_scrub(self) -> None:
-        tally, took_s = self._tally, self._running_s()
+        tally, took_s = self._tally, self._scrub_running_time_s()
         self._tally = ScrubChecksum()
         if tally.set_hash != self._set_hash:
             raise set_hash_mismatch_error(
@@ -238,17 +238,22 @@ class Scrub:
         self._took_s = took_s
         self.rounds += 1
 
-    def _running_s(self) -> float:
+    def _scrub_running_time_s(self) -> float:
         return time.monotonic() - self._began_at if self._tally.position else 0.0
 
     def _build_saved_progress_locked(
         self, changes: Sequence[RowChange], index: int, set_hash: int
     ) -> ScrubBookmark | None:
-        tally, running_s = self._tally, self._running_s()
+        tally, running_s = self._tally, self._scrub_running_time_s()
         if not tally.position or running_s < BOOKMARK_INTERVAL_S:
             return None
         self._stored_at = time.monotonic()
-        sums = set_hash_to_bytes(set_hash), tally.position, tally.rows, set_hash_to_bytes(tally.set_hash_after(changes))
+        sums = (
+            set_hash_to_bytes(set_hash),
+            tally.position,
+            tally.rows,
+            set_hash_to_bytes(tally.set_hash_after_changes(changes)),
+        )
         return ScrubBookmark(self._inode, index, *sums, self._began_ms, int(1000 * running_s))
 
     def _is_saved_progress_valid(self, bookmark: ScrubBookmark) -> bool:

@@ -33,7 +33,7 @@ class ChangedKeySpool:
     def __init__(self) -> None:
         self._entries = deque[tuple[int, bytes]]()  # (LMDB transaction id, encoded keys that it changed)
         self._added_bytes = self._taken_bytes = 0
-        self._bytes_max = memory_budget.scaled_bytes(1 / 2, SPOOL_BYTES_MAX, min(SPOOL_BYTES_MAX, 4 * MIB))
+        self._bytes_max = memory_budget.bytes_for_budget_share(1 / 2, SPOOL_BYTES_MAX, min(SPOOL_BYTES_MAX, 4 * MIB))
         self.failure: Unavailable | None = None
 
     def add(self, transaction: int, keys: bytes) -> None:
@@ -88,7 +88,7 @@ class ChangedKeySpools:
             with self._lock:
                 self.open.remove(spool)
 
-    def fail_copies(self, error: Unavailable) -> None:
+    def fail_running_database_copies(self, error: Unavailable) -> None:
         """Make all running copies of the database fail with `error`."""
         with self._lock:
             self._latest = 0, ()

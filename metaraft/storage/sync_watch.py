@@ -17,7 +17,7 @@ class _RunningSync(msgspec.Struct):
     ticks: int = -1  # starts at -1, because the first tick may come immediately
 
 
-class SyncWatch:
+class SlowSyncMonitor:
     """Monitors a member's running syncs, and reports those that are slow."""
 
     def __init__(self, tick_s: float, on_slow: Callable[[float, bool], None]) -> None:

@@ -283,7 +283,7 @@ async def running_daemons(
                     if number < made.configured:
                         await made.clients[number].wait_connected()
                 with skipping_idle_time():  # daemons that are down are awaited for a while
-                    await made.nodes.wait_registered()
+                    await made.nodes.wait_until_disks_registered()
                 yield made
             finally:
                 for files in made.files:

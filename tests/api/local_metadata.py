@@ -18,7 +18,7 @@ from metaraft.protocol.command_and_query import Command, Query
 from metaraft.protocol.envelope import AuthorizedObjects
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.retry import level_too_low_error
@@ -91,9 +91,9 @@ class FakeMetadata:
         origin: ChangeOrigin | None = None,
     ) -> Result:
         """Apply a command at once."""
-        await self._arrive(command)
+        await self._on_frame_arrival(command)
         self.commits.append(command)
-        await self.require_level(required_level(command), "This")
+        await self.require_level(required_feature_level(command), "This")
         result = self.apply(
             command,
             key,
@@ -107,7 +107,7 @@ class FakeMetadata:
 
     async def read(self, query: Query, *, deadline: float, trace_id: str = "") -> QueryResult:
         """Answer a query."""
-        await self._arrive(query)
+        await self._on_frame_arrival(query)
         self.queries.append(query)
         return await self._return(query, self.run_query_with_reader(query))
 
@@ -119,7 +119,7 @@ class FakeMetadata:
         """The response to a query."""
         return self.state.ask(query, rows_max=self._rows_max)
 
-    async def _arrive(self, call: Command | Query) -> None:
+    async def _on_frame_arrival(self, call: Command | Query) -> None:
         await trio.lowlevel.checkpoint()
         if self.before is not None:
             await self.before(call)
@@ -153,5 +153,5 @@ class LaggingMetadata(FakeMetadata):
 
     def run_query_with_reader(self, query: Query) -> QueryResult:
         """The response to a query."""
-        self._known = self._known.extended_to(*access_changes_since(self.state.rows, self._known.revision))
+        self._known = self._known.extended_to_revision(*access_changes_since(self.state.rows, self._known.revision))
         return super().run_query_with_reader(query)

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, dump
-from cluster.identity import make_cluster_key, make_credentials
+from cluster.identity import make_cluster_key, make_root_key_file
 from tests.polling import block_until
 
 
@@ -25,7 +25,7 @@ def configuration(folder: Path, **api: object) -> Path:
     )
     (folder / "run").mkdir(mode=0o700)
     (folder / "cluster.toml").write_text(dump(config))
-    make_credentials(folder / "credentials.json")
+    make_root_key_file(folder / "credentials.json")
     make_cluster_key(folder / "cluster.key")
     return folder / "cluster.toml"
 

@@ -15,7 +15,7 @@ from api.cli.main import main
 from api.cli.users import cluster_key
 from api.cli.users.cluster_key import _require_feature_level, reencrypt_secrets
 from api.core.access.keyring import Keyring
-from api.core.access.sessions import Session, new_credentials, seal_session
+from api.core.access.sessions import Session, new_temporary_credentials, seal_session
 from api.key_files import KeyReloader
 from api.protocols.rest.cursors import Cursors
 from api.runtime.workers.states import WorkerStates
@@ -24,7 +24,7 @@ from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import (
     Credentials,
     make_cluster_key,
-    make_credentials,
+    make_root_key_file,
     read_cluster_keys,
     read_credentials,
     write_cluster_keys,
@@ -49,7 +49,7 @@ def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 def configuration(folder: Path) -> Config:
     """That of a host with key files."""
     folder.mkdir(exist_ok=True)
-    make_credentials(folder / "credentials.json")
+    make_root_key_file(folder / "credentials.json")
     make_cluster_key(folder / "cluster.key")
     return Config(
         format=1,
@@ -80,14 +80,14 @@ class Node:
     async def opens(self, access_key: str, token: str) -> bool:
         """Whether temporary credentials are accepted."""
         try:
-            await self.keyring.open_session(access_key, token, deadline=trio.current_time() + 5)
+            await self.keyring.decrypt_session_token(access_key, token, deadline=trio.current_time() + 5)
         except Refused:
             return False
         return True
 
     def session(self, parent: str, secret: str) -> tuple[str, str]:
         """Temporary credentials: the access key, and the token."""
-        made, now = new_credentials(), int(time.time())
+        made, now = new_temporary_credentials(), int(time.time())
         session = Session(made.secret_key, now, now + 3600, parent, self.sealer.keyed_hash(secret))
         return made.access_key, seal_session(self.sealer, made.access_key, session)
 
@@ -173,7 +173,7 @@ async def test_hosts_change_the_cluster_key_one_after_the_other(tmp_path: Path) 
                 assert other.cursors.open(("list",), cursor) == "marker"
 
     def load_keys(node: Node, keys: ClusterKeys) -> None:
-        node.sealer.replace_keys(*keys.all)
+        node.sealer.replace_cluster_keys(*keys.all)
         node.cursors.replace(*keys.all)
         node.keyring.clear_cache()
 

@@ -26,7 +26,7 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, Metric
 from cluster.identity import Credentials, NodeIdentity, write_cluster_keys
 from cluster.ldap import LdapConfig
 from cluster.limits import Limits, Timings
-from cluster.log import redirect_to_file
+from cluster.log import redirect_log_to_file
 from cluster.oidc import OidcConfig
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.queries.objects import GetObject
@@ -264,7 +264,7 @@ async def running_cluster(
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
     members; with 0 the metadata is in memory, under the name `meta-1`. No steward is started, and only one API."""
     # `CliRunner` replaces `sys.stderr`, and would mix the cluster's log into a command's output.
-    redirect_to_file(sys.stderr)
+    redirect_log_to_file(sys.stderr)
     root = Path(tempfile.mkdtemp(prefix="tl-"))
     config = make_config(
         root,

@@ -49,7 +49,7 @@ def test_an_interrupted_run_deletes_its_folder() -> None:
     before = structlog.get_config()
     try:
         with pytest.raises(KeyboardInterrupt):
-            fault_commands._run_and_report("kill", None, inject)
+            fault_commands._inject_faults_and_print_result("kill", None, inject)
     finally:
         structlog.configure(**before)
     assert not created[0].parent.exists()

@@ -75,7 +75,7 @@ def open_disk(
     )
     store.packs.is_enabled |= packs
     if loaded:
-        store.wait_loaded()
+        store.wait_until_chunks_listed()
     return store
 
 
@@ -96,7 +96,7 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
         timings=config.timings,
         disk=disk,
     )
-    store.wait_loaded()
+    store.wait_until_chunks_listed()
     sockets = Path(node.listen.removeprefix("unix:")).parent
     sockets.mkdir(mode=0o700, exist_ok=True)
     OPEN_STORES[directory] = store

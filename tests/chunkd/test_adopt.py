@@ -56,7 +56,7 @@ def test_an_adopted_disk_belongs_to_the_new_cluster_with_all_its_chunks(tmp_path
     with pytest.raises(Refused, match=r"is disk 0+ of cluster new-cluster"):
         open_disk(tmp_path)
     store = new_disk(tmp_path)
-    store.wait_loaded()
+    store.wait_until_chunks_listed()
     assert store.count == 3
     assert read(store, name(KEPT)) == KEPT
     assert read(store, name(DELETED)) == read(store, name(DELETED, 2)) == DELETED

@@ -99,7 +99,7 @@ async def test_a_copy_without_budget_is_refused_as_overloaded(tmp_path, monkeypa
             for some in (ids, ids[:1]):
                 assert codes(await target.copy_many(some, source, 1, deadline=soon(30))) == ["Overloaded"] * len(some)
             with pytest.raises(Unavailable, match="budget"):
-                await (source, target)[busy].report_corrupt(ids[0], deadline=soon(30), background=True)
+                await (source, target)[busy].report_corrupt_replica(ids[0], deadline=soon(30), background=True)
         assert store.count == 0
 
 

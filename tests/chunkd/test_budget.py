@@ -36,11 +36,11 @@ async def test_a_disk_that_hangs_does_not_pass_for_a_busy_one(autojump_clock):
 
 async def test_each_direction_has_its_own_bounded_queue(nursery):
     budget = DiskBudget()
-    assert not budget.has_transfers
+    assert not budget.has_background_transfers
     for _ in range(TRANSFERS_MAX + WAITING_MAX):
         nursery.start_soon(hold, budget.admit_transfer("in", math.inf))
     await wait_all_tasks_blocked()
-    assert budget.has_transfers
+    assert budget.has_background_transfers
     with pytest.raises(Unavailable, match="are waiting"):
         await hold(budget.admit_transfer("in", math.inf))
     await hold(budget.admit_transfer("out", math.inf), 0)

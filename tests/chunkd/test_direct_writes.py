@@ -26,7 +26,7 @@ class DirectDisk(FaultyDisk):
         self.direct_bytes = 0
         self._bytes_max, self._code, self._direct = bytes_max, code, False
 
-    def bypass_cache(self, fd, bypass):
+    def set_direct_io(self, fd, bypass):
         if bypass and self._bytes_max is None:
             raise OSError(errno.EINVAL, "no O_DIRECT")
         self._direct = bypass

@@ -48,14 +48,14 @@ def cached(monkeypatch: pytest.MonkeyPatch) -> SetCached:
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Sizes of the pieces that the daemon sends."""
     sizes: list[int] = []
-    piece = TransferStream._data_piece
+    piece = TransferStream._build_data_frame
 
     def note(stream: TransferStream, data: Buffer) -> object:
         if size := memoryview(data).nbytes:
             sizes.append(size)
         return piece(stream, data)
 
-    monkeypatch.setattr(TransferStream, "_data_piece", note)
+    monkeypatch.setattr(TransferStream, "_build_data_frame", note)
     return sizes
 
 
@@ -151,7 +151,10 @@ def unknown_method(*_: object) -> None:
         pytest.param(Connection, "accept_file_descriptors", lambda _: None, id="lost file"),
         pytest.param(SendQueue, "try_send_with_descriptor", lambda *_: False, id="full socket"),
         pytest.param(
-            memory_budget, "scaled_bytes", lambda _share, most, least=0: least // 2 or most, id="little memory"
+            memory_budget,
+            "bytes_for_budget_share",
+            lambda _share, most, least=0: least // 2 or most,
+            id="little memory",
         ),
     ],
 )
@@ -159,7 +162,7 @@ async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
     tmp_path: Path, sent: list[int], monkeypatch: pytest.MonkeyPatch, owner: object, name: str, value: object
 ) -> None:
     monkeypatch.setattr(owner, name, value)
-    monkeypatch.setattr(memory_budget, "scaled_count", lambda _each, most, _least=1: most)
+    monkeypatch.setattr(memory_budget, "count_fitting_in_budget", lambda _each, most, _least=1: most)
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put_shared(client, data)

@@ -178,7 +178,7 @@ async def test_acknowledged_chunks_survive_kill_9(config: Config) -> None:
             assert (await client.status(deadline=soon())).chunks == len(acknowledged) == 9
             first, data = next(iter(acknowledged.items()))
             flip(Path(config.base, "n1", "space-1", f"{first[0]:02x}", first.hex()), 8192)
-            assert await client.report_corrupt(first, deadline=soon()) == "bad"
+            assert await client.report_corrupt_replica(first, deadline=soon()) == "bad"
             process.send_signal(signal.SIGTERM)
             assert await trio.to_thread.run_sync(process.wait, 30) == 0
             nursery.cancel_scope.cancel()

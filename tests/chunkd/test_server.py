@@ -125,7 +125,7 @@ async def test_a_missing_chunk_is_reported_as_such(tmp_path: Path) -> None:
                 await call()
             assert raised.value.code == "NoSuchChunk"
         assert await client.has_chunks([bytes(32)], deadline=soon()) == [False]
-        assert await client.report_corrupt(bytes(32), deadline=soon()) == "missing"
+        assert await client.report_corrupt_replica(bytes(32), deadline=soon()) == "missing"
 
 
 @pytest.mark.parametrize("size", [1000, 3 * PIECE_BYTES])
@@ -184,7 +184,7 @@ async def test_a_reader_gets_all_bytes_before_a_corrupt_block_and_none_of_it(tmp
         assert raised.value.detail is not None
         assert raised.value.detail["block"] == str(at // BLOCK_BYTES)
         assert found == data[10 : max(10, at // BLOCK_BYTES * BLOCK_BYTES)]
-        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
+        assert await client.report_corrupt_replica(chunk_id, deadline=soon()) == "bad"
         status = await client.status(deadline=soon())
         assert (status.bad, status.bad_count, status.chunks) == ((messages.CorruptReplica(1, chunk_id),), 1, 0)
         if at >= BLOCK_BYTES:  # valid blocks of a quarantined replica stay readable
@@ -200,7 +200,7 @@ async def test_a_corrupt_file_is_reported_and_the_daemon_keeps_running(tmp_path:
             await get(client, chunk_id, 0, 100_000)
         assert raised.value.code == code
         assert await client.has_chunks([chunk_id], deadline=soon()) == [True]
-        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
+        assert await client.report_corrupt_replica(chunk_id, deadline=soon()) == "bad"
         assert await client.has_chunks([chunk_id], deadline=soon()) == [False]
 
 

@@ -21,7 +21,7 @@ async def test_a_sleeping_drive_gets_a_turn_only_to_save_its_table(
         return call()
 
     monkeypatch.setattr(packs, "SAVE_CHANGES_MIN", 3)
-    monkeypatch.setattr(DiskBudget, "is_asleep", True)
+    monkeypatch.setattr(DiskBudget, "is_drive_asleep", True)
     for name in ("read", "write", "run_background"):
         monkeypatch.setattr(StoreThreads, name, without_thread)
     store, calls = open_disk(tmp_path, packs=True), []
@@ -29,5 +29,5 @@ async def test_a_sleeping_drive_gets_a_turn_only_to_save_its_table(
     store.put_many([as_chunk(random_bytes(5000)) for _ in range(changes)], 1)
     with trio.move_on_after(10 * MAINTENANCE_INTERVAL_S):
         await StoreMaintenance(store, StoreThreads(), lambda: None).run()
-    assert (calls.count("run_maintenance"), store.packs.is_save_due) == (turns, False)
+    assert (calls.count("run_maintenance"), store.packs.is_pack_table_save_due) == (turns, False)
     store.close()

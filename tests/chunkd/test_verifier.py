@@ -99,13 +99,13 @@ def chunks(store: Store, count: int) -> list[ChunkName]:
 async def test_reads_verify_a_replica_once_a_day(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
     names = chunks(store, 3)
     async with running(store, tmp_path) as verifier:
-        verifier.queue_after_read(names * 2)
+        verifier.queue_recently_read_chunks(names * 2)
         await trio.sleep(REVERIFY_AFTER_S - 10)
         corrupt(file_of(tmp_path, names[0]), "flip")
-        verifier.queue_after_read(names)
+        verifier.queue_recently_read_chunks(names)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=3, after_read=3)
-        verifier.queue_after_read(names)
+        verifier.queue_recently_read_chunks(names)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=6, corrupt=1, after_read=6)
         assert store.quarantined_chunks() == names[:1]
@@ -116,13 +116,13 @@ async def test_reads_beyond_the_daily_limit_are_skipped(
 ) -> None:
     names = chunks(store, 5)
     async with running(store, tmp_path, verified_after_read_max=2) as verifier:
-        verifier.queue_after_read(names)
+        verifier.queue_recently_read_chunks(names)
         assert verifier.status() == VerifierStatus(waiting=2, skipped=3)
         await trio.sleep(20)
-        verifier.queue_after_read(names[4:])
+        verifier.queue_recently_read_chunks(names[4:])
         assert verifier.status() == VerifierStatus(verified=2, after_read=2, skipped=4)
         await trio.sleep(REVERIFY_AFTER_S)
-        verifier.queue_after_read(names[4:])
+        verifier.queue_recently_read_chunks(names[4:])
         assert verifier.status().waiting == 1
 
 
@@ -131,8 +131,8 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
 ) -> None:
     missing, deleted = (1, bytes(32)), (1, b"d" * 32)
     async with running(store, tmp_path) as verifier:
-        verifier.queue_after_read([missing, deleted])
-        verifier.record_deleted([deleted])
+        verifier.queue_recently_read_chunks([missing, deleted])
+        verifier.record_deleted_replicas([deleted])
         await trio.sleep(20)
         assert store.missing_chunks() == [missing]
 
@@ -168,7 +168,7 @@ async def test_the_scrub_of_an_unused_drive_waits_for_midnight_and_then_catches_
 async def test_all_callers_share_one_budget(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
     names = chunks(store, 11)
     async with running(store, tmp_path) as verifier:
-        verifier.queue_after_read(names)
+        verifier.queue_recently_read_chunks(names)
         await trio.sleep(5.5 * 10 * TURN_S)
         assert verifier.status().after_read == 6
         await trio.sleep(20)

@@ -86,7 +86,7 @@ class Store:
             self.roles.kill(name)
         self.wait_writable()
 
-    def kill_all(self) -> list[str]:
+    def kill_all_members(self) -> list[str]:
         """Kill all running processes at the same time; returns their names."""
         names = [node.name for node in self.roles.config.nodes if node.name not in self.down]
         for name in names:

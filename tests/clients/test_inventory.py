@@ -14,7 +14,7 @@ from api.client.http import Client
 from api.client.inventory import find_inventory, inventory_path
 from api.client.names import Name
 from api.client.paths import object_path
-from chaos.bench.listings import create_filled_bucket, numbered_key
+from chaos.bench.listings import create_filled_bucket, make_numbered_key
 from tests.api.core.inventory.site import configuration
 from tests.clients.environments import environment, program
 from tests.polling import block_until
@@ -45,8 +45,8 @@ def test_a_report_that_is_made_under_writes_equals_a_snapshot(programs, store):
 
         def write():
             number = next(numbers) * 7919 % OBJECTS
-            client.call("DELETE", object_path(Name("counted", numbered_key(number, OBJECTS)))).body()
-            for key in (numbered_key(number - 1, OBJECTS), f"new/{number}"):
+            client.call("DELETE", object_path(Name("counted", make_numbered_key(number, OBJECTS)))).body()
+            for key in (make_numbered_key(number - 1, OBJECTS), f"new/{number}"):
                 client.send_json("PUT", object_path(Name("counted", key)), "changed").body()
             return find_inventory(client, "counted", "one").running is None
 

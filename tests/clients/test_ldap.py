@@ -88,7 +88,7 @@ def test_no_two_users_get_the_same_name(slapd):
         directory_of(slapd, user_filter="(|(sn=%s)(uid=%s))").find("ann")
     ldap = slapd.config(user_filter="(mail=%s@example.com)")
     like_minio = Directory(Config(format=1, cluster_id="", ldap=ldap, s3=S3Config(like_minio=True)))
-    assert like_minio.find("bob").name == like_minio.find_by_dn(person("bob")).name == "bob"
+    assert like_minio.find("bob").name == like_minio.find_user_by_dn(person("bob")).name == "bob"
 
 
 def test_minios_variables_and_its_folder_of_cas_choose_the_protection(tmp_path, monkeypatch):
@@ -127,7 +127,7 @@ def test_each_fault_of_the_settings_is_named(slapd):
     with pytest.raises(Refused, match="several users"):
         directory_of(slapd, user_filter="(sn=%s)").authenticate("x", PASSWORD)
     with pytest.raises(Unavailable, match="ou=typo"):
-        directory_of(slapd, group_bases=["ou=typo,dc=example,dc=com"]).check_server(plain[0])
+        directory_of(slapd, group_bases=["ou=typo,dc=example,dc=com"]).check_bind_and_search(plain[0])
 
 
 @pytest.mark.parametrize("scheme", ["ldaps", "ldap"])

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from api.core.access.external import iam_name_for_external
+from api.core.access.external import iam_name_for_external_identity
 from api.operator.minio.admin import encryption
 from api.protocols.iam.ldap import users
 from cluster.config import S3Config
@@ -82,7 +82,9 @@ async def test_nobody_gains_permissions_by_a_key_or_by_a_new_name(slapd):
         await clerk.service_account(403, targetUser="007")
         await clerk("POST update-service-account", {"newSecretKey": "known-to-me"}, 403, accessKey=made["AccessKeyId"])
         with pytest.raises(AssertionError, match="cannot be used in a rename"):
-            await console.done("UpdateUser", UserName="clerk", NewUserName=iam_name_for_external(person("eve")))
+            await console.done(
+                "UpdateUser", UserName="clerk", NewUserName=iam_name_for_external_identity(person("eve"))
+            )
 
 
 async def test_a_key_ends_with_its_user_and_needs_one_answer_of_the_directory(slapd, monkeypatch):

@@ -68,7 +68,7 @@ def test_an_upload_is_resumed_after_all_processes_of_the_cluster_were_killed(pro
     upload = ResumableUpload(programs, size)
     with upload.start() as client:
         wait_for(client, f"sent {upload.parts // 2}")
-        killed = programs.store.kill_all()
+        killed = programs.store.kill_all_members()
         programs.store.start(killed)
         first, _ = client.communicate(timeout=300)
     if client.returncode != 0:  # it gave up before the cluster was ready again

@@ -12,7 +12,7 @@ import time
 import pytest
 import trio
 
-from chaos.bench.listings import numbered_key, write_objects
+from chaos.bench.listings import make_numbered_key, write_objects
 from chaos.bench.throughput import connected_to_members
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
@@ -49,7 +49,7 @@ def fill_minio(programs, teams):
 @pytest.mark.usefixtures("minio")
 @pytest.mark.parametrize(("objects", "rounds"), [(3000, 1), pytest.param(OBJECTS, 3, marks=pytest.mark.bench)])
 def test_a_search_by_tag_finds_what_mc_finds_on_minio(programs, objects, rounds):
-    bucket, keys = f"{new_name('search')}-tagged", [numbered_key(number, objects) for number in range(objects)]
+    bucket, keys = f"{new_name('search')}-tagged", [make_numbered_key(number, objects) for number in range(objects)]
     teams = {"sales": keys[::1000], "other": [key for number, key in enumerate(keys) if number % 1000]}
     fill_minio(programs, teams)
     trio.run(fill_trilith, programs.store.roles.config, bucket, teams)

@@ -6,7 +6,7 @@ import pickle
 import msgspec
 import pytest
 
-from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, WireError, from_wire
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable, WireError, error_from_wire
 
 KINDS = [Refused, Unavailable, OutcomeUnknown, Corrupt]
 
@@ -14,7 +14,7 @@ KINDS = [Refused, Unavailable, OutcomeUnknown, Corrupt]
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_error_is_unchanged_by_encoding(kind: type[TrilithError]) -> None:
     sent = kind("Code", "what was wrong", retry_after_s=2.0, limit={"bytes_max": 1}, detail={"slot": "3"})
-    received = from_wire(msgspec.msgpack.decode(msgspec.msgpack.encode(sent.to_wire()), type=WireError))
+    received = error_from_wire(msgspec.msgpack.decode(msgspec.msgpack.encode(sent.to_wire()), type=WireError))
     assert type(received) is kind
     for name in ("code", "message", "retry_after_s", "limit", "detail"):
         assert getattr(received, name) == getattr(sent, name)

@@ -21,8 +21,8 @@ from cluster.identity import (
     load_tls_identity,
     make_ca,
     make_cluster_key,
-    make_credentials,
     make_node_certificate,
+    make_root_key_file,
     operator_identity,
     peer_name,
     read_cluster_key,
@@ -319,7 +319,7 @@ def test_a_command_uses_the_identity_of_a_node_of_its_host_and_without_tcp_the_o
 def test_imported_keys_never_replace_others(tmp_path: Path) -> None:
     for name in ("old", "other"):
         make_cluster_key(tmp_path / f"{name}.key")
-        make_credentials(tmp_path / f"{name}.json")
+        make_root_key_file(tmp_path / f"{name}.json")
     for _ in range(2):
         import_cluster_key(tmp_path / "old.key", tmp_path / "cluster.key")
         import_credentials(tmp_path / "old.json", tmp_path / "credentials.json")
@@ -337,7 +337,7 @@ def test_imported_keys_never_replace_others(tmp_path: Path) -> None:
 
 def test_the_root_key_is_random_private_and_never_replaced(tmp_path: Path) -> None:
     path = tmp_path / "credentials.json"
-    made = make_credentials(path)
+    made = make_root_key_file(path)
     assert read_credentials(path) == made
     assert set(json.loads(path.read_text())) == {"access_key", "secret_key"}
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -345,8 +345,8 @@ def test_the_root_key_is_random_private_and_never_replaced(tmp_path: Path) -> No
     assert len(made.access_key) == 20
     assert len(made.secret_key) == 40
     with pytest.raises(Refused, match="already"):
-        make_credentials(path)
-    assert make_credentials(tmp_path / "other.json") != made
+        make_root_key_file(path)
+    assert make_root_key_file(tmp_path / "other.json") != made
     assert sorted(os.listdir(tmp_path)) == ["credentials.json", "other.json"]
 
 
@@ -363,7 +363,7 @@ def test_a_bad_file_of_the_root_key_is_refused_without_showing_it(tmp_path: Path
 
 def test_a_root_key_that_others_can_read_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "credentials.json"
-    make_credentials(path)
+    make_root_key_file(path)
     path.chmod(0o644)
     with pytest.raises(Refused, match="0600"):
         read_credentials(path)

@@ -18,7 +18,7 @@ from cluster.idle import (
     is_idle,
     record_activity,
     run_idle_tracker,
-    sleep_until_poll,
+    sleep_until_next_poll,
     sleep_while_idle,
 )
 from cluster.process import set_database_pages_locked
@@ -49,7 +49,9 @@ async def duration(pause, seconds):
     return trio.current_time() - began
 
 
-@pytest.mark.parametrize(("pause", "idle_s"), [(sleep_until_poll, TICK_S), (sleep_while_idle, IDLE_CHECK_INTERVAL_S)])
+@pytest.mark.parametrize(
+    ("pause", "idle_s"), [(sleep_until_next_poll, TICK_S), (sleep_while_idle, IDLE_CHECK_INTERVAL_S)]
+)
 async def test_only_the_short_pauses_of_an_idle_process_are_extended(autojump_clock, idling, pause, idle_s):
     async with idling():
         await pause(0.5)
@@ -59,7 +61,7 @@ async def test_only_the_short_pauses_of_an_idle_process_are_extended(autojump_cl
         assert await duration(pause, 0.5) == 0.5
 
 
-@pytest.mark.parametrize("pause", [sleep_until_poll, sleep_while_idle])
+@pytest.mark.parametrize("pause", [sleep_until_next_poll, sleep_while_idle])
 async def test_activity_ends_a_pause_at_once(autojump_clock, idling, pause):
     async def act():
         await trio.sleep(0.75)
@@ -73,17 +75,17 @@ async def test_activity_ends_a_pause_at_once(autojump_clock, idling, pause):
 async def test_an_idle_process_sleeps_until_midnight_or_use(autojump_clock, idling, monkeypatch):
     monkeypatch.setattr(idle.time, "time", lambda: 86_000 + trio.current_time())
     async with idling():
-        assert not idle.is_asleep()
+        assert not idle.is_avoiding_drive_access()
         await trio.sleep(idle.SLEEP_AFTER_S)
-        assert idle.is_asleep()
+        assert idle.is_avoiding_drive_access()
         await idle.wait_until_drives_in_use()
         assert 400 <= trio.current_time() <= 400 + IDLE_CHECK_INTERVAL_S
         await trio.sleep(idle.AWAKE_AFTER_MIDNIGHT_S + TICK_S)
-        assert idle.is_asleep()
+        assert idle.is_avoiding_drive_access()
         record_activity()
-        assert idle.is_asleep()
+        assert idle.is_avoiding_drive_access()
         idle.record_drive_use()
-        assert not idle.is_asleep()
+        assert not idle.is_avoiding_drive_access()
 
 
 async def test_a_changed_configuration_is_activity(autojump_clock, idling, tmp_path):
@@ -98,7 +100,7 @@ async def test_a_jump_of_the_clock_is_activity(autojump_clock, idling):
         assert await duration(sleep_while_idle, 0.5) < TICK_S
 
 
-@pytest.mark.parametrize("pause", [sleep_until_poll, sleep_while_idle])
+@pytest.mark.parametrize("pause", [sleep_until_next_poll, sleep_while_idle])
 @pytest.mark.parametrize("phase_s", [0.1, 0.45, 0.7])
 @pytest.mark.parametrize(("interval_s", "grid_s"), [(0.5, 0.5), (1, 1), (5, 1)])
 async def test_the_polls_of_an_active_process_drift_together(

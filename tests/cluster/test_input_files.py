@@ -3,7 +3,7 @@
 import pytest
 
 from api.cli.events.targets import credential_request_fields
-from api.cli.importing.s3_command import other_store_access
+from api.cli.importing.s3_command import other_store_connection_settings
 from api.client.encryption import customer_key_headers
 from cluster.input_files import UnusableFile, read_bytes, read_secret
 from cluster.text import decode_json
@@ -16,7 +16,7 @@ def test_secrets_are_the_same_from_every_editor(tmp_path, encoding, form):
     file.write_bytes(form.format("open sésame").encode(encoding))
     assert credential_request_fields(None, str(file), None, None, None) == {"secret": "open sésame"}
     file.write_bytes(form.format("access\r\nsecret").encode(encoding))
-    access = other_store_access("http://127.0.0.1:1", str(file))
+    access = other_store_connection_settings("http://127.0.0.1:1", str(file))
     assert (access.access_key, access.secret_key) == ("access", "secret")
     file.write_bytes(form.format("00" * 32).encode(encoding))
     assert "A" * 43 + "=" in customer_key_headers(file).values()

@@ -6,7 +6,12 @@ import sys
 
 import pytest
 
-from cluster.installed import VersionReplaced, guard_imports, is_version_replaced, record_package_install_times
+from cluster.installed import (
+    VersionReplaced,
+    install_import_version_guard,
+    is_version_replaced,
+    record_package_install_times,
+)
 
 
 @pytest.mark.parametrize("install", [os.unlink, lambda file: os.utime(file, (1, 1))])
@@ -19,7 +24,7 @@ def test_a_late_import_from_a_replaced_package_restarts_the_process(tmp_path, mo
         (package / f"{name}.py").touch()
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
-    guard_imports(restart)
+    install_import_version_guard(restart)
     importlib.import_module(f"{package.name}.early")
     install(package / "__init__.py")
     importlib.import_module(f"{package.name}.early")
@@ -31,9 +36,9 @@ def test_a_fork_keeps_what_its_parent_knows_of_the_packages(tmp_path, monkeypatc
     (module := tmp_path / f"{tmp_path.name}.py").touch()
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path])
-    guard_imports(sys.exit)
+    install_import_version_guard(sys.exit)
     importlib.import_module(module.stem)
     record_package_install_times()
     os.utime(module, (1, 1))
-    guard_imports(sys.exit)
+    install_import_version_guard(sys.exit)
     assert is_version_replaced()

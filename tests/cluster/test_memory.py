@@ -6,7 +6,7 @@ import pytest
 
 from cluster import machine
 from cluster.limits import GIB, MIB, Limits
-from cluster.memory import ROLES_VARIABLE, MemoryBudget, idle_memory_bytes, minimum_limit_bytes
+from cluster.memory import ROLES_VARIABLE, MemoryBudget, idle_memory_bytes, minimum_memory_limit_bytes
 
 
 def roles(members=1, disks=1, apis=1):
@@ -22,7 +22,7 @@ def budget_of(monkeypatch, role, limit, host):
 
 @pytest.mark.parametrize("host", [roles(), roles(3, 4), roles(1, 12, 8)])
 def test_the_parts_of_all_processes_fit_the_limit(monkeypatch, host):
-    limit = minimum_limit_bytes(host)
+    limit = minimum_memory_limit_bytes(host)
     parts = [budget_of(monkeypatch, role, limit, host).own_bytes for role in host]
     assert min(parts) > 0
     assert idle_memory_bytes(host) + sum(parts) < limit
@@ -48,4 +48,4 @@ def test_the_manual_has_the_lowest_limits():
         "on four drives": roles(3, 4),
         "on one machine": roles(3, 3),
     }.items():
-        assert f"{layout} | {minimum_limit_bytes(host) // MIB} MiB |" in page
+        assert f"{layout} | {minimum_memory_limit_bytes(host) // MIB} MiB |" in page

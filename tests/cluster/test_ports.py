@@ -13,10 +13,10 @@ from cluster.ports import (
     FIRST_NODE_PORT,
     INVITATION_PORT,
     NODE_PORT_COUNT,
+    format_listen_address,
     free_loopback_ports,
     free_node_ports,
     is_address_in_use,
-    join_listen,
     local_dial_address,
     reserved_ports,
     resolve_listen_address,
@@ -122,7 +122,7 @@ def test_wildcard_is_dialled_as_loopback(listen: str, dial: str) -> None:
 
 
 def test_brackets_are_for_ipv6() -> None:
-    assert (join_listen("::1", 9), join_listen("127.0.0.1", 9)) == ("[::1]:9", "127.0.0.1:9")
+    assert (format_listen_address("::1", 9), format_listen_address("127.0.0.1", 9)) == ("[::1]:9", "127.0.0.1:9")
 
 
 def test_an_address_is_taken_while_a_process_listens_there(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from cluster.probes import WatchedFiles, probe_by_reading
+from cluster.probes import WatchedFiles, check_drive_readable
 
 
 @pytest.mark.parametrize("change", ["write", "replace", "delete", "create"])
@@ -29,10 +29,10 @@ def test_each_change_of_a_watched_folder_is_noticed(tmp_path, change):
 
 def test_only_a_drive_that_delivers_no_file_is_dead(tmp_path, monkeypatch):
     files, bad = [tmp_path / "a", tmp_path / "b"], OSError(errno.EIO, "Input/output error")
-    probe_by_reading(files)
+    check_drive_readable(files)
     for file in files:
         file.write_text("content")
     monkeypatch.setattr(os, "pread", Mock(side_effect=[bad, b"c", bad, bad]))
-    probe_by_reading(files)
+    check_drive_readable(files)
     with pytest.raises(OSError, match="Input/output"):
-        probe_by_reading(files)
+        check_drive_readable(files)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cluster.process import (
-    find_process,
+    find_process_by_pid_file,
     open_pidfd,
     process_start_time,
     read_pid,
@@ -29,7 +29,7 @@ def test_pid_file_names_its_process(tmp_path: Path) -> None:
     write_pid(file, os.getpid())
     assert read_pid(file) == os.getpid()
     assert file.read_text() == f"{os.getpid()}\n"  # as `kill $(cat FILE)` expects
-    assert not find_process(file).has_exited()
+    assert not find_process_by_pid_file(file).has_exited()
 
 
 def test_a_pid_file_is_removed_with_its_start_time(tmp_path: Path) -> None:
@@ -59,7 +59,7 @@ def test_stale_or_corrupt_pid_file_names_no_process(tmp_path: Path, text: str) -
     assert read_pid(file) is None
     file.write_text(text.format(pid=os.getpid()), encoding="latin-1")
     assert read_pid(file) is None
-    assert find_process(file) is None
+    assert find_process_by_pid_file(file) is None
 
 
 def test_start_time_is_found_whatever_the_name_of_the_process() -> None:
@@ -91,7 +91,7 @@ def test_zombie_is_not_alive(tmp_path: Path) -> None:
     with subprocess.Popen(["sleep", "600"]) as process:
         write_pid(file, process.pid)
         assert read_pid(file) == process.pid
-        found = find_process(file)
+        found = find_process_by_pid_file(file)
         assert found.send_signal(signal.SIGKILL)
         block_until(found.has_exited)
         assert not found.send_signal(signal.SIGKILL)

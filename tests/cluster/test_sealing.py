@@ -91,7 +91,7 @@ def test_the_first_key_encrypts_and_all_decrypt() -> None:
     assert both.matches_keyed_hash("secret", old.keyed_hash("secret"))
     assert both.matches_keyed_hash("secret", both.keyed_hash("secret"))
     assert not new.matches_keyed_hash("secret", old.keyed_hash("secret"))
-    both.replace_keys(NEW)
+    both.replace_cluster_keys(NEW)
     with pytest.raises(Corrupt, match="another cluster key"):
         both.unseal(old.seal("secret", "AK"), "AK")
 

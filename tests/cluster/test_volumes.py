@@ -4,14 +4,14 @@ from pathlib import Path
 
 import pytest
 
-from cluster.volumes import Volume, _mount_id, _mount_id_by_path, volume_of, volume_of_mount
+from cluster.volumes import Volume, _mount_id, _mount_id_by_path, volume_of_folder, volume_of_mount
 
 
 def test_folders_have_the_same_volume_only_on_the_same_file_system(tmp_path: Path) -> None:
     (tmp_path / "inner").mkdir()
-    assert volume_of(tmp_path) == volume_of(tmp_path / "inner") != Volume()
-    assert volume_of(tmp_path).file_system != volume_of(Path("/proc")).file_system
-    assert volume_of(tmp_path / "missing") == Volume()
+    assert volume_of_folder(tmp_path) == volume_of_folder(tmp_path / "inner") != Volume()
+    assert volume_of_folder(tmp_path).file_system != volume_of_folder(Path("/proc")).file_system
+    assert volume_of_folder(tmp_path / "missing") == Volume()
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import httpx2
 
-from api.cli.hosts.chart_job import parse_quantity
+from api.cli.hosts.chart_job import parse_kubernetes_quantity
 from cluster.ports import free_loopback_ports
 from tests.deploy.engine import WAIT_S, Container, Engine, call
 from tests.polling import block_until
@@ -193,7 +193,7 @@ class Kubelet:
         if "runAsUser" in context:
             options.append(f"--user={context['runAsUser']}:{context.get('runAsGroup', 0)}")
         if limits := wanted["resources"].get("limits"):
-            options.append(f"--memory={parse_quantity(limits['memory'])}")
+            options.append(f"--memory={parse_kubernetes_quantity(limits['memory'])}")
         options += [f"--env={one['name']}={one['value']}" for one in wanted.get("env", ())]
         folders = {volume["name"]: self._volume(name, spec, volume) for volume in spec["volumes"]}
         for mount in wanted["volumeMounts"]:

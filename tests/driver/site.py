@@ -129,7 +129,7 @@ class Site(ExitStack):
 
     def run(self, *words, server=None, **options):
         """Run a command on the cluster's folder, with the options of `trilith`, and return its output."""
-        return (server or self.servers[0]).run_command(*words, **options)
+        return (server or self.servers[0]).run(*words, **options)
 
     def status(self, server=None):
         return (server or self.servers[0]).status()

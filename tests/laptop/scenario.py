@@ -68,7 +68,7 @@ def check_help_and_refusals(trilith):
 def check_files(platform):
     """The parts of a transfer that depend on the system."""
     from api.cli.objects.equal_files import stat_for_fingerprint
-    from api.cli.objects.objects import fetch_into_folder
+    from api.cli.objects.objects import fetch_objects_into_folder
     from api.cli.output import SkippedObjects
     from api.cli.times import parse_time
     from api.client.names import Name
@@ -80,7 +80,7 @@ def check_files(platform):
         file.write_bytes(key.encode())
 
     keys, skipped = {*ALIKE, *NOT_ON_WINDOWS}, SkippedObjects()
-    fetch_into_folder(sorted(keys), "", Path("names"), skipped, write)
+    fetch_objects_into_folder(sorted(keys), "", Path("names"), skipped, write)
     assert contents("names") == {key: key.encode() for key in keys - {*skipped.errors}}
     assert {*skipped.errors} - {*ALIKE[1::2]} == {*(NOT_ON_WINDOWS if platform == "win32" else ())}
 

@@ -10,7 +10,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess, key_pin
-from cluster.ports import listens_on_all_addresses, parse_listen
+from cluster.ports import listens_on_all_addresses, parse_listen_address
 from tests.clients.environments import environment
 from tests.folders import short_folder
 from tests.long_timeouts import init_cluster
@@ -28,7 +28,7 @@ def test_the_commands_work_without_the_modules_and_calls_of_linux(platform):
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         options = ["--pretend", platform, "--url", access.endpoint, "--pin", key_pin(cluster.folder / "tls")]
         subprocess.run([sys.executable, ROOT / "tests/laptop/scenario.py", *options], env=os.environ | keys, check=True)
-        assert not listens_on_all_addresses(parse_listen(access.endpoint)[1])
+        assert not listens_on_all_addresses(parse_listen_address(access.endpoint)[1])
 
 
 @pytest.mark.parametrize("platform", ["aarch64-apple-darwin", "x86_64-pc-windows-msvc"])

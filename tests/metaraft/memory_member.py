@@ -13,7 +13,7 @@ import trio
 from cluster.config import Config, MemberConfig
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Reply, Request, Service, serve
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 from metaraft.backup.restore import reset_rows_for_restore
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, encode
@@ -79,7 +79,7 @@ class MemoryMember:
             self._serve_reads()
 
     def _state_time_ms(self) -> int:
-        return self._clock.stamp(trio.current_time(), wall_ms())
+        return self._clock.advance_state_time_ms(trio.current_time(), wall_ms())
 
     def _commit(self, request: Request, reply: Reply) -> None:
         now_ms = self._state_time_ms()
@@ -95,7 +95,7 @@ class MemoryMember:
         now = trio.current_time()
         for batch in self._commits.take_batches(now_ms, now, 1, self._clock.take_reading(now, wall_ms())):
             self._index += 1
-            self._commits.record_proposed([(self._index, TERM)], self._node.slot)
+            self._commits.record_proposed_batches([(self._index, TERM)], self._node.slot)
             results = self._machine.apply(batch)
             self._machine.flush()
             self._commits.handle_executed_entry(ExecutedEntry(self._index, TERM, results))
@@ -104,12 +104,12 @@ class MemoryMember:
     def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._reads.add(query, reply, deadline=request.deadline)
         self._reads.assign_to_read_index_round(0)
-        self._reads.confirm_round(0, self._index)
+        self._reads.confirm_read_index_round(0, self._index)
         self._serve_reads()
 
     def _serve_reads(self) -> None:
         answer = partial(run_query, self._rows, rows_max=self._config.limits.scan_rows_max)
-        self._reads.serve_confirmed(self._index, trio.current_time(), self._state_time_ms(), answer, math.inf)
+        self._reads.serve_confirmed_reads(self._index, trio.current_time(), self._state_time_ms(), answer, math.inf)
         self._wake.wake_no_later_than(self._reads.held_until)
 
     async def _status(self, _request: Request) -> bytes:
@@ -129,7 +129,7 @@ class MemoryMember:
                 pid=os.getpid(),
                 level=self._machine.level,
                 rows=len(self._rows),
-                drive=volume_of(self._config.path(".")).drive,
+                drive=volume_of_folder(self._config.path(".")).drive,
                 level_max=LEVEL,
             )
         )

@@ -13,7 +13,7 @@ from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
 from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
@@ -69,7 +69,7 @@ def envelope(
     origin: ChangeOrigin | None = None,
 ) -> msgspec.Raw:
     """An encoded command in a batch."""
-    version = required_level(command) if version is None else version
+    version = required_feature_level(command) if version is None else version
     named = tuple((buckets or {}).items())
     return msgspec.Raw(
         encode(

@@ -28,7 +28,6 @@ from metaraft.rows.schema import (
     Kind,
     TrashRow,
     UploadAssembly,
-    assembly_key,
     bucket_key,
     chunk_key,
     null_version_key,
@@ -36,6 +35,7 @@ from metaraft.rows.schema import (
     part_number,
     prefix_range_end,
     scheme_bytes,
+    upload_assembly_key,
     upload_key,
     upload_parts_prefix,
     versions_prefix,
@@ -85,7 +85,7 @@ def upload_row(metadata: Metadata, upload: Upload, bucket_id: int = 1) -> Upload
 
 def assembly_row(metadata: Metadata, upload: Upload) -> UploadAssembly | None:
     """The row of a completed upload."""
-    return value(metadata, assembly_key(1, upload.upload_id), UploadAssembly)
+    return value(metadata, upload_assembly_key(1, upload.upload_id), UploadAssembly)
 
 
 def part_rows(metadata: Metadata, upload_id: bytes) -> dict[int, UploadedPart]:

@@ -11,7 +11,7 @@ from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlencode
 
-from api.operator.minio.admin.encryption import _PBKDF2_AES, _derive_key_and_convert
+from api.operator.minio.admin.encryption import _PBKDF2_AES, _encrypt_or_decrypt_body
 from tests.api.protocols.iam.issuer import token_of
 from tests.clients import slapd
 from tests.migration.filling import put
@@ -125,7 +125,7 @@ class Deployment:
         key, body = key or self.store.key, b"" if document is None else json.dumps(document).encode()
         if sealed:
             head = bytes(32) + bytes([_PBKDF2_AES]) + bytes(8)  # Argon2 would take most of the test's time
-            body = head + _derive_key_and_convert(key[1], head, body, encrypts=True)
+            body = head + _encrypt_or_decrypt_body(key[1], head, body, encrypts=True)
         return _send(self.store, key, method, f"/minio/admin/v3/{call}", query, body).status < 300
 
     def _create_policy(self, name, number):

@@ -3,7 +3,7 @@
 import json
 import os
 
-from api.migration.minio.drives.shards import ShardCheck, read_stored_part
+from api.migration.minio.drives.shards import ShardCheck, read_part_as_stored
 from api.migration.minio.drives.users import list_iam_files
 from api.migration.minio.drives.volume import Volume
 from tests.minio_volumes.volumes import VARIABLES, unpack
@@ -26,7 +26,9 @@ def write_plain_files(folder):
         write(system / (path := f"buckets/{bucket}/.metadata.bin"), volume.read_system_file(path))
         for key, [version], _ in volume.drives.walk_keys(bucket):
             if (bucket, key) not in IMPOSSIBLE:
-                parts = [b"".join(read_stored_part(version, at, ShardCheck.NONE)) for at in range(len(version.parts))]
+                parts = [
+                    b"".join(read_part_as_stored(version, at, ShardCheck.NONE)) for at in range(len(version.parts))
+                ]
                 write(drive / bucket / key, b"".join(parts))
                 os.utime(drive / bucket / key, ns=(0, version.modified_ns))
                 write(system / "buckets" / bucket / key / "fs.json", _metadata(version))

@@ -78,7 +78,7 @@ class Client:
             request = number % len(self._servers), "GET", f"/{bucket}/{key}"
             assert wait(lambda: self._call(*request), retried=(OSError, HTTPException)).body == content(key)  # noqa: B023
         assert self._call(0, "HEAD", "/locked/locked-first-2").headers["x-amz-object-lock-mode"]
-        changed = self._servers[0].run_command("bucket", "diff", "snapshotted", "before").stdout
+        changed = self._servers[0].run("bucket", "diff", "snapshotted", "before").stdout
         assert ("-load-" in changed, "-first-" in changed) == (True, False)
 
 

@@ -23,11 +23,11 @@ from cluster.local.create import ClusterOptions
 from metaraft.protocol.model import Inline, Parts, Version
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, tree_bytes
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, open_environment, used_tree_page_bytes
 from metaraft.rows.schema import APPLIED_KEY, version_key, versions_prefix
 from metaraft.server import membership_sync
 from metaraft.storage import database
-from metaraft.storage.inspect import read_applied, set_hash_to_bytes
+from metaraft.storage.inspect import read_applied_index_row, set_hash_to_bytes
 from metaraft.storage.member_folder import store_directory
 from tests.polling import TIMEOUT_S
 
@@ -56,9 +56,9 @@ def fill(config, size):
     first, *others = files_of(config)
     row, count = encode_row(Version(1, 1, len(CONTENT), "e" * 32, "text/plain", Inline(CONTENT))), 0
     with closing(open_environment(first.parent, 4 * size, create=False)) as env:
-        while tree_bytes(env) < size:
+        while used_tree_page_bytes(env) < size:
             with env.begin(write=True) as txn:
-                applied = read_applied(LmdbReader(txn))
+                applied = read_applied_index_row(LmdbReader(txn))
                 rows = LmdbRows(txn, int.from_bytes(applied.set_hash))
                 for number in range(count, count := count + 20_000):
                     rows.insert(version_key(versions_prefix(1, 1, b"k%08d" % number), 1), row)

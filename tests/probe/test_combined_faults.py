@@ -28,6 +28,6 @@ async def test_transfers_under_kills_and_partitions_keep_their_sum_and_have_one_
     folder: Path, interval_s: float
 ) -> None:
     said: list[str] = []
-    run = await combined.run_transfers(folder, 0.4, seed=SEED, clients=16, interval_s=interval_s, say=said.append)
+    run = await combined.run_money_transfers(folder, 0.4, seed=SEED, clients=16, interval_s=interval_s, say=said.append)
     assert run.violations == [], "\n".join(said)
     assert run.counts.keys() >= {"kill", "partition", "transfers", "refused transfers", "renames", "snapshots"}

@@ -126,7 +126,7 @@ def test_a_writer_records_its_late_replicas_before_it_stops():
         return await send(self, *given, **named)
 
     replace_put(pytest.MonkeyPatch(), ChunkClient, slow_third)
-    LateAckReporter._commit_batch = hang
+    LateAckReporter._commit_ack_batch = hang
     site = Site()
     site.start(drives=3)
     wait(lambda: (site.status()["repair"] or {}).get("step") == "done")

@@ -6,10 +6,10 @@ import sys
 
 import pytest
 
-from api.host.background import start_detached, stop_cluster
+from api.host.background import start_supervisor_detached, stop_cluster
 from api.host.first_start import create_cluster
 from api.host.spec import APPLY_VARIABLE, HostSpec
-from cluster.local.first_layout import was_created_as_server
+from cluster.local.first_layout import was_created_by_server_command
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import supervisor_pid
 
@@ -33,12 +33,12 @@ def test_it_applies_the_file_of_the_variable_and_executes_a_line_that_every_rele
     folder, file = tmp_path / "c", tmp_path / "site.toml"
     spec = HostSpec(folders=(folder,), members=1, chunkds=1, apis=1, port=0, admin_port=0)
     config = change_settings(create_cluster(spec), {"s3.like_minio": True}, write=True)
-    assert not was_created_as_server(config)
+    assert not was_created_by_server_command(config)
     file.write_text("[bucket.photos]\n")
     (tmp_path / "sitecustomize.py").write_text(_REPLACED_ONCE)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     monkeypatch.setenv(APPLY_VARIABLE, str(file))
-    start_detached(spec)
+    start_supervisor_detached(spec)
     try:
         with open(f"/proc/{supervisor_pid(folder)}/cmdline") as line:
             words = line.read().split("\0")[1:-1]

@@ -99,7 +99,7 @@ class Workload:
         etag = got.headers["etag"].strip('"')
         value = self.contents.value_number(path, etag)
         assert value is not None, f"{path} has another key's content"
-        assert self.contents.describe_mismatch(etag, got.body, first) is None, path
+        assert self.contents.describe_content_mismatch(etag, got.body, first) is None, path
         return value
 
     def ask_for_the_secret(self, random):
@@ -144,7 +144,7 @@ def test_reads_through_two_edges_are_linearizable_and_have_no_wrong_byte(roles):
 
         def kill_role(name):
             roles.kill(name)
-            roles.restart_and_resume_all()
+            roles.restart_or_resume_processes()
 
         faults = [
             *(lambda edge=edge: flip_bits(edge, random) for edge in edges * 2),

@@ -75,5 +75,5 @@ def test_four_hosts_with_lists_in_different_orders_form_one_cluster_although_eac
     line_callbacks.append(kill_at)
     wait(has_formed, pause_s=0.5)
     assert not kills
-    listed = json.loads(servers[3].run_command("host", "list", "--json").stdout)
+    listed = json.loads(servers[3].run("host", "list", "--json").stdout)
     assert sorted((len(one["members"]), len(one["disks"])) for one in listed) == [(0, 1), (1, 1), (1, 1), (1, 1)]

@@ -43,7 +43,7 @@ def run_with_kills(roles, order):
 def test_each_key_gets_one_step_although_the_leader_and_the_steward_are_killed(tmp_path):
     roles = ClusterProcesses(init_cluster(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
-    load.grow_to(OBJECTS)
+    load.grow_to_key_count(OBJECTS)
     load.install_on_members()
     with roles:
         http = Http(roles.access())

@@ -40,7 +40,7 @@ def status(roles):
 def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
     roles = ClusterProcesses(init_cluster(tmp_path / "c"))
     load = trio.run(BulkLoad.begin, roles)
-    load.grow_to(OBJECTS)
+    load.grow_to_key_count(OBJECTS)
     load.install_on_members()
     with roles:
         http = Http(roles.access())

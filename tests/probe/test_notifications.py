@@ -22,7 +22,7 @@ async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds
     faults = ["steward-1", "target down", "api-1", "leader", "target up"] * rounds
     async with cluster.running(), trio.open_nursery() as nursery:
         objects = NotificationWorkload(cluster.access(), seed=changes, rejected_share=0.002)
-        await objects.prepare(nursery, cluster.access(operator=True))
+        await objects.set_up_bucket_and_webhook(nursery, cluster.access(operator=True))
 
         async def written(share):
             await until(lambda: objects.acknowledged >= share * changes, timeout_s=3 * TIMEOUT_S)

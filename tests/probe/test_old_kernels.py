@@ -16,7 +16,7 @@ from api.client.endpoint import ConnectionSettings
 from cluster.linux import make_syscalls_fail
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.public import CA_CERTIFICATE
-from cluster.ports import parse_listen
+from cluster.ports import parse_listen_address
 from cluster.work_folder import work_folder_if_running
 from tests.driver import TRILITH, Http
 from tests.polling import block_until
@@ -109,5 +109,5 @@ def test_a_bare_port_includes_ipv6_and_clients_of_ipv4_keep_their_address(folder
     with server([folder]) as urls:
         assert client(urls.object).s3("HEAD", "/box").status == 200
         for host in ("::1", "127.0.0.2"):
-            connect = partial(socket.create_connection, (host, parse_listen(urls.object)[1]))
+            connect = partial(socket.create_connection, (host, parse_listen_address(urls.object)[1]))
             trusting.wrap_socket(block_until(connect, retried=(OSError,)), server_hostname="s3.example.com").close()

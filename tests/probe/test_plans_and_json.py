@@ -45,7 +45,7 @@ def test_a_preview_prints_json_and_changes_nothing():
     assert printed(site, f"host remove {last} --dry-run")["host"] == last
     for line in ("add", "set chunk-1 --weight 7", "drain chunk-1", "remove chunk-1", "replace chunk-1"):
         assert printed(site, f"disk {line} --dry-run")["lines"], line
-    add.apply_addition = None  # the disk is registered already, so the state would not show a call
+    add.apply_disk_addition = None  # the disk is registered already, so the state would not show a call
     disk = load(site.servers[3].folder / FILE_NAME).chunkd[-1]
     assert "would be part" in site.run(
         "disk", "add", "--plan", "--name", disk.name, "--remote", disk.dial or disk.listen

@@ -197,7 +197,7 @@ def use_directory(site, policy):
         if not (site.folder / "password").exists():
             raise Unavailable("LdapUnavailable", f"{url} cannot be used")
 
-    ldap.CACHE_S, Directory.check_server = 5, check
+    ldap.CACHE_S, Directory.check_bind_and_search = 5, check
     site.start()
     keys = 'urls = ["ldaps://192.0.2.50"]\nuser_bases = ["dc=a"]\nbind_dn = "cn=a"\nbind_password_file = "password"'
     site.run("settings", "set", "--file", site.file("ldap", f'[ldap]\n{keys}\npolicies = {{"cn=a" = ["{policy}"]}}'))

@@ -5,7 +5,7 @@ import time
 
 from api.core.data.nodes import Nodes
 from api.core.kms import problems
-from api.core.kms.vault import Expiry
+from api.core.kms.vault import CredentialsExpiry
 from api.operator.status import bucket_snapshots, jobs, lifecycle, report
 from api.runtime.workers import states, worker
 from api.steward.lease import StewardLease
@@ -157,7 +157,9 @@ def test_a_token_for_vault_ends_soon(site):
     """The simulator has no Vault, so the test gives the result of the probe."""
 
     async def find(_problems, _keys):
-        return problems.KeyStates(expiries={"pay": Expiry(what="token", at_s=time.time() + 60, remedy="renew it")})
+        return problems.NamedKeyHealth(
+            expiries={"pay": CredentialsExpiry(what="token", at_s=time.time() + 60, remedy="renew it")}
+        )
 
     site.start()
     encrypt(site)

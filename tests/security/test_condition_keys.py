@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.runtime.server.port import TimedBody
+from api.runtime.server.port import TimeLimitedRequestBody
 from tests.api.protocols.s3 import browser_forms
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
@@ -149,7 +149,7 @@ async def test_the_body_of_a_refused_request_is_not_asked_for(monkeypatch) -> No
         await use_acls(on)
         await allow(on, {"CanonicalUser": "ann-id"}, "s3:*", "/*")
         limited = await session(on.bob, Action="GetFederationToken", Name="reader", Policy=READER)
-        monkeypatch.setattr(TimedBody, "__anext__", unread)
+        monkeypatch.setattr(TimeLimitedRequestBody, "__anext__", unread)
         for client, method, target in (
             (None, "PUT", "/anns/k?tagging"),
             (None, "POST", "/anns?delete"),

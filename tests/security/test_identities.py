@@ -72,7 +72,7 @@ async def caller(iam: LocalIam, signer: Signer) -> Any:
     """What policies decide by for an access key, permanent or temporary."""
     deadline = trio.current_time() + 5
     if signer.token:
-        known = await iam.keyring.open_session(signer.access_key, signer.token, deadline=deadline)
+        known = await iam.keyring.decrypt_session_token(signer.access_key, signer.token, deadline=deadline)
     else:
         found = await iam.keyring.find(signer.access_key, deadline=deadline)
         assert found is not None

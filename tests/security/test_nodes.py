@@ -109,7 +109,7 @@ async def test_s02_a_recorded_connection_has_no_effect_when_it_is_sent_again() -
         assert isinstance(pair.address, TcpAddress)
         async with recording(pair.address) as (pair.address, recorder):
             channel = await pair.channel()
-            channel.post_nowait(NOTE, b"pay")
+            channel.send_one_way_nowait(NOTE, b"pay")
             await world.record_came.wait()
             await recorder.replay()
             assert world.notes == [b"pay"]
@@ -123,7 +123,7 @@ async def test_s02_a_frame_that_is_repeated_or_changed_on_its_connection_ends_it
         assert isinstance(pair.address, TcpAddress)
         async with recording(pair.address) as (pair.address, recorder):
             channel = await pair.channel()
-            channel.post_nowait(NOTE, b"pay")
+            channel.send_one_way_nowait(NOTE, b"pay")
             await world.record_came.wait()
             record = recorder.last_record()
             await recorder.send_again(record[:-1] + bytes([record[-1] ^ flipped]))
@@ -239,7 +239,7 @@ async def test_s03_a_symbolic_link_in_place_of_a_chunk_is_not_followed(tmp_path:
                 await read()
         assert await client.renew([chunk_id], 2, deadline=soon()) == [False]
         assert await client.replica_files([chunk_id], deadline=soon()) == (None,)
-        assert await client.report_corrupt(chunk_id, deadline=soon()) == "bad"
+        assert await client.report_corrupt_replica(chunk_id, deadline=soon()) == "bad"
         assert not file.is_symlink()
         await put(client, b"data")
         assert await get(client, chunk_id, 0, 4) == b"data"

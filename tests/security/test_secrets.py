@@ -17,7 +17,7 @@ from api import __main__ as api_process
 from cluster.config import FILE_NAME, ApiConfig, dump
 from cluster.errors import Corrupt, Refused
 from cluster.exit_codes import RoleExit
-from cluster.identity import make_ca, make_cluster_key, make_credentials, make_node_certificate
+from cluster.identity import make_ca, make_cluster_key, make_node_certificate, make_root_key_file
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.sealing import Sealer
 from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
@@ -81,7 +81,7 @@ def test_s01_an_api_process_does_not_start_without_its_keys(
     member = msgspec.structs.replace(made.member[0], listen="tcp:127.0.0.1:1")
     api = ApiConfig(name="api-1", object_listen="127.0.0.1:0", operator_listen="127.0.0.1:0")
     (tmp_path / FILE_NAME).write_text(dump(msgspec.structs.replace(made, member=(member,), api=(api,))))
-    make_credentials(tmp_path / "credentials.json")
+    make_root_key_file(tmp_path / "credentials.json")
     make_cluster_key(tmp_path / "cluster.key")
     make_ca(tmp_path / "tls", made.cluster_id)
     make_node_certificate(tmp_path / "tls", "api-1")

@@ -122,7 +122,7 @@ async def working(iam: LocalIam, signers: list[Signer]) -> list[bool]:
     found = []
     for signer in signers:
         try:
-            await iam.keyring.open_session(signer.access_key, signer.token, deadline=trio.current_time() + 5)
+            await iam.keyring.decrypt_session_token(signer.access_key, signer.token, deadline=trio.current_time() + 5)
         except Refused:
             found.append(False)
         else:
@@ -151,9 +151,9 @@ async def test_s17_sessions_of_users_and_of_chained_roles_end_with_their_key(end
 async def test_s17_sessions_of_roles_end_with_the_secret_of_root_that_made_them() -> None:
     iam = LocalIam()
     sessions, rotated = await role_sessions(iam, ROOT), Credentials(ROOT.access_key, "another-secret")
-    iam.keyring.replace_root(rotated, [ROOT.secret_key])
+    iam.keyring.replace_root_secret(rotated, [ROOT.secret_key])
     assert await working(iam, sessions) == [True] * 3
-    iam.keyring.replace_root(rotated)
+    iam.keyring.replace_root_secret(rotated)
     assert await working(iam, sessions) == [False] * 3
 
 

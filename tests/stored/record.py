@@ -137,7 +137,7 @@ def _fill_level_5(filling: Filling) -> None:
 
 def _commit_level_5(filling: Filling) -> None:
     """What otherwise needs an issuer, or disks that share a drive."""
-    from api.core.access.external import encode_user, web_user_from_claims  # these are the names of dc667c00
+    from api.core.access.external import encode_external_user, web_user_from_claims  # these are the names of dc667c00
     from api.host.session import run_with_cluster
     from metaraft.protocol.commands.disks import ChangeDisk
     from metaraft.protocol.iam.commands import ChangeAccessKey
@@ -145,7 +145,7 @@ def _commit_level_5(filling: Filling) -> None:
     key = filling.operator("POST", "/users", {"name": "external"})["access_key"]
     user = web_user_from_claims([("iss", "https://issuer.example"), ("aud", "files"), ("sub", "eve")], ["of-minio"])
     disk = bytes.fromhex(filling.cluster.config.chunkd[0].disk_id)
-    commands = ChangeAccessKey(key, external=encode_user(user)), ChangeDisk(disk, drive=disk)
+    commands = ChangeAccessKey(key, external=encode_external_user(user)), ChangeDisk(disk, drive=disk)
 
     async def commit(meta, _nodes) -> None:
         for command in commands:
@@ -169,7 +169,7 @@ def _commit_level_6(filling: Filling) -> None:
 
     The steward starts these only in a large cluster, and would not stop in the middle.
     """
-    from api.core.operations.lifecycle.scan import _ScanPosition, split_scan
+    from api.core.operations.lifecycle.scan import _ScanPosition, split_scan_into_key_ranges
     from api.host.session import run_with_cluster  # these are the names of 1619e5d6
     from api.steward.lifecycle import Expiration, RulesCache
     from metaraft.protocol.calls import MetaCalls
@@ -190,7 +190,9 @@ def _commit_level_6(filling: Filling) -> None:
         calls, start = MetaCalls(meta, config.timings), msgspec.msgpack.encode(_ScanPosition())
         found = await calls.read(GetLifecycle("expiring"))
         rules = await RulesCache(config.timings.lifecycle_day_s).get(calls.read, "expiring", found.bucket.lifecycle)
-        step = ScanStep(meta.state_time_ms, 0, start, ranges=await split_scan(calls.read, "expiring", rules, start))
+        step = ScanStep(
+            meta.state_time_ms, 0, start, ranges=await split_scan_into_key_ranges(calls.read, "expiring", rules, start)
+        )
         await calls.commit(ApplyExpiries("expiring", found.bucket.lifecycle, (), step))
         await Expiration(meta, config.timings).run_due_scans(Share(0), until=0)
         ranges = (await calls.read(GetLifecycle("expiring"))).scan.ranges

@@ -23,7 +23,7 @@ def check_may_remove_snapshots(client: Client, bucket: str) -> None:
     set_history_and_schedules(client, bucket, None, fetch_snapshots_and_history(client, bucket).schedules)
 
 
-def remove_with_snapshots(client: Client, bucket: str) -> None:
+def remove_bucket_with_snapshots(client: Client, bucket: str) -> None:
     """Remove the snapshots and history of an empty bucket, wait until the steward has freed the versions that they
     preserved, and then remove the bucket.
 

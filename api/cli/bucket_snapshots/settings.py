@@ -51,7 +51,8 @@ def build_schedules(every: tuple[int, ...], keep: tuple[int, ...]) -> list[Sched
 def set_history_and_schedules(
     client: Client, bucket: str, history_s: int | None, schedules: list[Schedule] | None
 ) -> dict[str, Any]:
-    """Set the bucket's history duration and snapshot schedules, and return the changes for `describe_changes`.
+    """Set the bucket's history duration and snapshot schedules, and return the changes for
+    `describe_snapshot_setting_changes`.
 
     None leaves a setting unchanged. A `history_s` of 0 turns the history off.
     """
@@ -93,7 +94,7 @@ def describe_snapshots(past: Past) -> list[str]:
     return lines
 
 
-def describe_changes(changes: dict[str, Any]) -> list[str]:
+def describe_snapshot_setting_changes(changes: dict[str, Any]) -> list[str]:
     """Return output lines that describe the changes made by `set_history_and_schedules`."""
     lines: list[str] = []
     if "schedules" in changes:

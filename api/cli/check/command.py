@@ -16,15 +16,15 @@ import msgspec
 from api.cli.options import TEXT, directory_argument, endpoint_option, json_option, load_cluster_config, yes_option
 from api.cli.output import confirm, print_json, print_message
 from api.cli.printer import Printer
-from api.cli.slow_requests import post_long_running
+from api.cli.slow_requests import post_long_running_request
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.client.names import parse_name
-from api.client.ports import find_operator_access, find_remote_operator_access
+from api.client.ports import find_operator_port_settings, find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.host.admin import check as checks
-from api.operator.admin.check.lost import plan_deletion
-from api.operator.admin.check.text import describe_objects
+from api.operator.admin.check.lost import plan_lost_object_deletion
+from api.operator.admin.check.text import describe_affected_objects
 from api.operator.admin.schema import CHECK_EXITS, CheckOutcome, CheckRequest, LatestCheck
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import Refused, Unavailable, suppress_refused
@@ -86,21 +86,21 @@ def check(
                 "--latest prints the result of an earlier check, so it excludes --read, --repair, --delete-lost, "
                 "--restart and --json"
             )
-        sys.exit(_print_remote_check_outcome(*wait_for_latest_check(find_operator_access(directory, endpoint))))
-    _require_valid_options(read, endpoint, delete_lost=delete_lost)
+        sys.exit(_print_remote_check_outcome(*wait_for_latest_check(find_operator_port_settings(directory, endpoint))))
+    _require_valid_check_options(read, endpoint, delete_lost=delete_lost)
     request = CheckRequest(read, repair, "json" if as_json else "text", restart or msgspec.UNSET)
     printer = _CheckPrinter(as_json=as_json)
     if read:
         parse_name(read)  # refuses an invalid BUCKET[/PREFIX] in --read before any request is sent
-    if not delete_lost and (remote := find_remote_operator_access(directory, endpoint)):
-        sys.exit(_print_remote_check_outcome(request, check_remotely(remote, request)))
+    if not delete_lost and (remote := find_remote_operator_settings(directory, endpoint)):
+        sys.exit(_print_remote_check_outcome(request, run_check_on_remote_host(remote, request)))
     config = load_cluster_config(directory)
     comparison = checks.run_check(config, request, printer)
     report = comparison.report
     if delete_lost and report.objects_lost:
-        plan = plan_deletion(comparison)
+        plan = plan_lost_object_deletion(comparison)
         if not yes:
-            for line in describe_objects(report, plan.objects):
+            for line in describe_affected_objects(report, plan.objects):
                 print_message(line)
             checks.report_backups_with_lost_chunks(config, report, printer)
             print_message(f"Versions and uploads with lost chunks, to be deleted permanently: {len(plan.objects)}")
@@ -117,7 +117,7 @@ class _CheckPrinter(Printer):
         (print_message if self.as_json else click.echo)(text)
 
 
-def _require_valid_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
+def _require_valid_check_options(read: str | None, endpoint: str | None, *, delete_lost: bool) -> None:
     if read and read.startswith(("/", ".")):
         raise click.UsageError(f"{read!r} is not a bucket name; put the DIRECTORY argument before --read")
     if read and delete_lost:
@@ -137,7 +137,7 @@ def _print_remote_check_outcome(request: CheckRequest, done: CheckOutcome) -> in
     return CHECK_EXITS[done.state]
 
 
-def check_remotely(access: ConnectionSettings, request: CheckRequest) -> CheckOutcome:
+def run_check_on_remote_host(access: ConnectionSettings, request: CheckRequest) -> CheckOutcome:
     """Start a check on a host of the cluster and wait for the result. Raises the same errors as `Client.call`."""
     print_message(
         "the check runs on a host of the cluster; Ctrl-C stops it. If the connection is lost, "
@@ -147,7 +147,9 @@ def check_remotely(access: ConnectionSettings, request: CheckRequest) -> CheckOu
     with _stop_check_on_interrupt(access):
         while True:
             try:
-                return post_long_running(access, "/checks", request, CheckOutcome, changes=False, headers=headers)
+                return post_long_running_request(
+                    access, "/checks", request, CheckOutcome, changes=False, headers=headers
+                )
             except Unavailable as error:
                 if error.code != "ConnectionLost" or _fetch_latest_check(access).request != request:
                     raise

@@ -12,9 +12,9 @@ from api.cli.options import SelectedCluster, load_cluster_config, plan_option, u
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_file
 from api.client.http import decode
-from api.client.ports import find_operator_access
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
-from api.operator.declarations.file.applying import apply_file, long_timeout_client
+from api.operator.declarations.file.applying import apply_declaration_file, long_timeout_client
 from api.operator.declarations.file.writing import format_toml, write_secret_files
 from api.operator.declarations.schema import ExportResult
 
@@ -41,7 +41,7 @@ def apply(file: str, plan: bool, cluster: SelectedCluster, as_json: bool) -> Non
     user = "app"
     secret = { env = "APP_SECRET" }
     """
-    apply_file(file, lambda: find_operator_access(*cluster), plan=plan, as_json=as_json)
+    apply_declaration_file(file, lambda: find_operator_port_settings(*cluster), plan=plan, as_json=as_json)
 
 
 @click.group(cls=CommandGroup, sources={"s3": ".exporting.s3_command:s3"}, invoke_without_command=True)
@@ -68,14 +68,14 @@ def export(folder: Path | None, cluster: SelectedCluster, as_json: bool) -> None
             raise click.UsageError(f"give the options after `{verb}`")
         return
     if folder is None:
-        with long_timeout_client(find_operator_access(*cluster)) as client:
+        with long_timeout_client(find_operator_port_settings(*cluster)) as client:
             found = decode(client.call("GET", "/declaration"), ExportResult)
     elif cluster.endpoint is not None:
         raise click.UsageError(
             "secrets cannot be exported over the network; run --secrets in a shell on any host of the cluster"
         )
     else:
-        from api.operator.declarations.export import export as read  # slow to import
+        from api.operator.declarations.export import export_cluster_declaration as read  # slow to import
 
         found = read_with_local_cluster_access(cluster.directory, partial(read, with_secrets=True))
         found.declaration = write_secret_files(folder, found.declaration)

@@ -20,9 +20,9 @@ from api.cli.options import (
 )
 from api.cli.output import confirm, print_message
 from api.cli.printer import Printer, pass_printer
-from api.cli.slow_requests import post_long_running
+from api.cli.slow_requests import post_long_running_request
 from api.client.endpoint import ConnectionSettings
-from api.client.ports import find_remote_operator_access
+from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.operator.admin.disks.requests import report_outcome
 from api.operator.admin.schema import DiskDrain, DiskOutcome, DiskRemoval, DiskRequest, DiskSetting
@@ -121,7 +121,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: Selecte
     if "/" in name:
         from api.host.admin.reshape import remove_server_folder  # slow to import
 
-        if find_remote_operator_access(*cluster):
+        if find_remote_operator_settings(*cluster):
             raise click.UsageError("to remove a folder of `trilith server`, run this command on that server")
         printer.is_confirmed = yes
         remove_server_folder(
@@ -137,7 +137,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, yes: bool, cluster: Selecte
 def _execute_disk_request(
     cluster: SelectedCluster, name: str, request: DiskRequest, printer: Printer, *, yes: bool
 ) -> None:
-    if remote := find_remote_operator_access(*cluster):
+    if remote := find_remote_operator_settings(*cluster):
         _send_remote_disk_request(remote, name, request, printer, yes=yes)
     else:
         from api.host.admin.disks import change_disk  # slow to import, and not needed for a remote cluster
@@ -156,8 +156,8 @@ def _send_remote_disk_request(
         f"/disks/{quote(name, safe='')}/{_ROUTE_BY_REQUEST_TYPE[type(request)]}",
         replace(request, plan=True),
     )
-    planned = post_long_running(access, path, planning, DiskOutcome, changes=False)
-    printer.warn(planned)
+    planned = post_long_running_request(access, path, planning, DiskOutcome, changes=False)
+    printer.warn_about_plan(planned)
     report_outcome(
         planned,
         planning,
@@ -170,5 +170,5 @@ def _send_remote_disk_request(
         if not yes:
             confirm()
         report_outcome(
-            post_long_running(access, path, request, DiskOutcome, changes=True), request, printer.result_line
+            post_long_running_request(access, path, request, DiskOutcome, changes=True), request, printer.result_line
         )

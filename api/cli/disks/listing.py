@@ -5,7 +5,7 @@ import click
 from api.cli.options import SelectedCluster, load_cluster_config, uses_operator_port
 from api.cli.output import describe_space, format_table, print_json
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator_access
+from api.client.ports import find_remote_operator_settings
 from api.host.session import run_with_cluster
 from api.operator.admin.disks.listing import list_disks
 from api.operator.admin.schema import DiskList, ListedDisk
@@ -16,7 +16,7 @@ from cluster.text import human_bytes, human_seconds, plural
 @uses_operator_port
 def show(cluster: SelectedCluster, as_json: bool) -> None:
     """List the disks of all hosts, with their space, state, drive and folder."""
-    if remote := find_remote_operator_access(*cluster):
+    if remote := find_remote_operator_settings(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/disks"), DiskList)
     else:

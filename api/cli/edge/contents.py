@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import click
 
-from api.cli.objects.caching import set_caching
+from api.cli.objects.caching import set_bucket_caching
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
-from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import listings, names
-from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
 from api.client.progress import escape_for_terminal
@@ -31,7 +31,7 @@ def purge(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     This happens automatically when an object or the bucket's settings change. Cached chunks are kept, because an edge
     serves a chunk only if the origin's response refers to it.
     """
-    kept = set_caching(cluster.client(), bucket).edge_responses
+    kept = set_bucket_caching(cluster.client(), bucket).edge_responses
     if as_json:
         print_json({"bucket": bucket, "purged": kept})
     else:
@@ -46,7 +46,7 @@ def purge(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
 
 @click.command()
 @click.argument("url", type=TEXT)
-@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_object_name)
 @uses_object_port
 def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Prefetch objects into the edge at URL, before its clients request them.
@@ -54,7 +54,7 @@ def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
     The data travels only from the origin to the edge, and the edge does not receive your secret key. Set AWS_CA_BUNDLE
     to the CA file that verifies the edge's certificate.
     """
-    where, access, skipped = names.parse_name(name), find_access(*cluster), SkippedObjects()
+    where, access, skipped = names.parse_name(name), find_connection_settings(*cluster), SkippedObjects()
     ca_file = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
     at_edge = replace(
         access,
@@ -75,7 +75,7 @@ def warm(url: str, name: str, cluster: SelectedCluster, as_json: bool) -> None:
         print_json({"objects": objects, "bytes": size, "errors": skipped.as_json()})
     else:
         print_message(f"the edge has fetched {plural(objects, 'object')}, {human_bytes(size)}")
-    skipped.exit_if_any()
+    skipped.exit_if_any_skipped()
 
 
 def _prefetch_object(edge: Client, access: ConnectionSettings, name: names.Name, size: int) -> bool:

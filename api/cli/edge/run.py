@@ -15,7 +15,7 @@ from cluster.errors import Refused
 from cluster.input_files import read_text
 from cluster.limits import MIB
 from cluster.linux import require_linux
-from cluster.ports import is_loopback, join_listen
+from cluster.ports import format_listen_address, is_loopback
 
 if TYPE_CHECKING:
     from api.edge.server.process import EdgeSettings
@@ -92,7 +92,7 @@ def run(
     from api.edge.server.process import EdgeSettings, origin_tls_context
     from api.runtime.server.certificates import ReloadingCertificate
     from api.runtime.server.sockets import bind
-    from cluster.local.owner import act_as_owner
+    from cluster.local.owner import act_as_cluster_owner
     from cluster.local.sudo import drop_root_permanently
 
     if size < _SIZE_BYTES_MIN:
@@ -102,24 +102,26 @@ def run(
     if not (tls_cert or insecure_listen or is_loopback(s3_listen)):
         message = f"{s3_listen} is not a loopback address, and keys would cross the network unencrypted"
         raise Refused("InsecureListen", f"{message}: give --tls-cert and --tls-key, or --insecure-listen")
-    _check_networks(proxies)
-    token = _read_token(directory, token_file, origins)
+    _validate_proxy_networks(proxies)
+    token = _read_edge_token(directory, token_file, origins)
     origin_tls_context(token)  # rejects unusable certificates in the edge token before the edge starts
-    act_as_owner(directory, starts=True, mark="chunks/*")
+    act_as_cluster_owner(directory, starts=True, mark="chunks/*")
     # Drop root privileges before loading the TLS certificate, to prove that the edge can reload the certificate without
     # them.
     drop_root_permanently()
     tls = ReloadingCertificate(tls_cert, tls_key or "").context if tls_cert else None
     with ExitStack() as held:
         held.callback(os.close, _lock_cache_folder(directory))
-        clients = held.enter_context(bind(join_listen(s3_listen, port), shared=False))
+        clients = held.enter_context(bind(format_listen_address(s3_listen, port), shared=False))
         metrics = None
         if admin_port is not None:
-            metrics = held.enter_context(bind(join_listen(admin_listen, admin_port), shared=False))
-        _run_until_signal(EdgeSettings(token, CacheStore(directory / "chunks", size), clients, metrics, tls, proxies))
+            metrics = held.enter_context(bind(format_listen_address(admin_listen, admin_port), shared=False))
+        _run_edge_until_signal(
+            EdgeSettings(token, CacheStore(directory / "chunks", size), clients, metrics, tls, proxies)
+        )
 
 
-def _read_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> EdgeToken:
+def _read_edge_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> EdgeToken:
     from api.protocols.origin.addresses import validate_origin_url
 
     text = "" if file else os.environ.get(TOKEN_VARIABLE, "")
@@ -136,7 +138,7 @@ def _read_token(directory: Path, file: str | None, origins: tuple[str, ...]) -> 
     return EdgeToken(token.name, token.secret, checked, token.certificates, token.is_fixed or bool(origins))
 
 
-def _check_networks(networks: tuple[str, ...]) -> None:
+def _validate_proxy_networks(networks: tuple[str, ...]) -> None:
     for text in networks:
         try:
             ipaddress.ip_network(text, strict=False)
@@ -157,12 +159,12 @@ def _lock_cache_folder(directory: Path) -> int:
         raise Refused("CannotWrite", f"cannot create the cache in {directory}: {error.strerror}") from error
 
 
-def _run_until_signal(settings: "EdgeSettings") -> None:
+def _run_edge_until_signal(settings: "EdgeSettings") -> None:
     import trio
 
     from api.edge.server.process import run_edge
     from api.runtime.server.lifetime import await_shutdown_signal, tune_memory_management
-    from cluster.installed import guard_imports, reexec_process
+    from cluster.installed import install_import_version_guard, reexec_process
     from cluster.limits import Timings
     from cluster.log import configure, get_logger
     from cluster.process import apply_memory_limit, raise_open_files_limit
@@ -179,7 +181,7 @@ def _run_until_signal(settings: "EdgeSettings") -> None:
         if url.startswith("http:") and not is_loopback(urlsplit(url).hostname or ""):
             get_logger("edge").warning("origin_without_tls", origin=url)
     raise_open_files_limit()
-    guard_imports(reexec_process)
+    install_import_version_guard(reexec_process)
     apply_memory_limit("edge")
     tune_memory_management()
     trio.run(until_signal)

@@ -7,7 +7,7 @@ import click
 
 from api.cli.edge.run import run
 from cluster.errors import Refused
-from cluster.local.systemd import edge_unit
+from cluster.local.systemd import edge_systemd_unit
 
 
 def build_edge_unit(executable: str, folder: Path, user: str, options: str) -> str:
@@ -31,4 +31,4 @@ def build_edge_unit(executable: str, folder: Path, user: str, options: str) -> s
     if not given["token_file"] and not (folder / "token").exists():
         raise Refused("NoEdgeToken", f"put the token from `trilith edge add NAME` into {folder / 'token'}")
     low_port = any(0 < (given[name] or 0) < 1024 for name in ("port", "admin_port"))
-    return edge_unit(executable, str(folder), user or folder.owner(), words, low_port=low_port)
+    return edge_systemd_unit(executable, str(folder), user or folder.owner(), words, low_port=low_port)

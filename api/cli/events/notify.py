@@ -15,8 +15,8 @@ from api.cli.events.targets import (
     list_targets,
     print_signing_secret,
     run_target_test,
+    target_api_path,
     target_credential_options,
-    target_path,
 )
 from api.cli.grammar import CommandGroup, command_variant
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_operator_port, warn
@@ -72,7 +72,7 @@ def notify(
             types = tuple(EVENT_ALIASES.get(word.strip(), word.strip()) for word in events.split(","))
             entry, is_new = _find_or_create_target(client, place, credential_request_fields(**credentials))
             rule = RuleEntry(default_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
-            found = _add_rule(client, path, rule, is_new=is_new)
+            found = _add_notification_rule(client, path, rule, is_new=is_new)
             added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
             if not as_json:
                 print_signing_secret(entry)
@@ -136,13 +136,13 @@ def _find_or_create_target(client: Client, name_or_url: str, credentials: dict[s
     ), True
 
 
-def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
+def _add_notification_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
     try:
         return decode(client.send_json("POST", path, msgspec.structs.asdict(rule)), RuleList)
     except Refused:
         if is_new:  # the rule was not added, so delete the target created for it, whose signing secret was never shown
             with suppress(TrilithError):
-                client.call("DELETE", target_path(rule.target)).body()
+                client.call("DELETE", target_api_path(rule.target)).body()
         raise
 
 

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from api.cli.grammar import CommandGroup, RenamedOption
-from api.cli.lag import describe_lag
+from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, TEXT, SelectedCluster, SizeType, uses_operator_port
 from api.cli.output import print_json, print_message
 from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
@@ -28,7 +28,7 @@ from api.core.operations.replication.states import LinkState
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
-from cluster.input_files import read_required, read_secret, read_text
+from cluster.input_files import read_nonempty_file, read_secret, read_text
 from cluster.text import human_bytes, human_seconds, plural
 from metaraft.protocol.targets import DROPPABLE_PROPERTIES
 
@@ -77,7 +77,7 @@ def credential_request_fields(
     for name, file in files.items():
         if file is not None:
             read = read_secret if name.endswith("secret") else read_text
-            body[name] = file and read_required(read, file, name.replace("_", " ")).strip()
+            body[name] = file and read_nonempty_file(read, file, name.replace("_", " ")).strip()
     return {name: value for name, value in body.items() if value is not None}
 
 
@@ -139,7 +139,7 @@ def _target_request_body(
         "region": region,
         "bytes_per_s": bandwidth,
         "losses": None if allow_loss is None else allow_loss.replace(",", " ").split(),
-        "session_token": session_token_file and read_required(read_secret, session_token_file, "session token"),
+        "session_token": session_token_file and read_nonempty_file(read_secret, session_token_file, "session token"),
         "virtual_host": addressing and addressing == "virtual",
     }
     return credential_request_fields(**credentials) | {name: value for name, value in body.items() if value is not None}
@@ -195,7 +195,7 @@ def change(name: str, url: str | None, cluster: SelectedCluster, as_json: bool, 
     if not body:
         raise click.UsageError("give at least one option to change")
     _print_saved_target(
-        decode(cluster.operator().send_json("PUT", target_path(name), body), TargetEntry), as_json=as_json
+        decode(cluster.operator().send_json("PUT", target_api_path(name), body), TargetEntry), as_json=as_json
     )
 
 
@@ -219,9 +219,9 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
         details += [f"replicas may lack {', '.join(one.losses)}"] if one.losses else []
         click.echo(escape_for_terminal(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(details)})"))
         for delivery in one.buckets:
-            click.echo(escape_for_terminal(f"  {delivery.bucket}: {describe_delivery(delivery)}"))
+            click.echo(escape_for_terminal(f"  {delivery.bucket}: {describe_event_delivery(delivery)}"))
         for link in (link for link in links if link.target == one.name):
-            click.echo(escape_for_terminal(f"  {link.bucket}: {link.error or describe_lag(link)}"))
+            click.echo(escape_for_terminal(f"  {link.bucket}: {link.error or describe_replication_lag(link)}"))
 
 
 def _fetch_replication_states(client: Client) -> list[LinkState]:
@@ -266,7 +266,7 @@ def remove(name: str, force: bool, cluster: SelectedCluster, as_json: bool) -> N
     """Remove a target that no bucket uses."""
     with cluster.operator() as client:
         try:
-            client.call("DELETE", target_path(name), query={"force": str(force).lower()}).body()
+            client.call("DELETE", target_api_path(name), query={"force": str(force).lower()}).body()
         except Refused as error:
             if error.code != "TargetInUse" or force:
                 raise
@@ -296,7 +296,7 @@ def replay(name: str, since: str, bucket: str | None, cluster: SelectedCluster, 
     since = iso_time(since_ms)
     with cluster.operator() as client:
         body = {"since": since, "bucket": bucket or ""}
-        moved = decode(client.send_json("POST", f"{target_path(name)}/replay", body, idempotent=False), MovedList)
+        moved = decode(client.send_json("POST", f"{target_api_path(name)}/replay", body, idempotent=False), MovedList)
     if as_json:
         print_json(moved)
         return
@@ -314,7 +314,7 @@ def skip(name: str, bucket: str | None, everything: bool, cluster: SelectedClust
     """In each bucket, skip the oldest event that the target keeps rejecting."""
     with cluster.operator() as client:
         body = {"all": everything, "bucket": bucket or ""}
-        moved = decode(client.send_json("POST", f"{target_path(name)}/skip", body, idempotent=False), MovedList)
+        moved = decode(client.send_json("POST", f"{target_api_path(name)}/skip", body, idempotent=False), MovedList)
     if as_json:
         print_json(moved)
         return
@@ -328,7 +328,7 @@ def skip(name: str, bucket: str | None, everything: bool, cluster: SelectedClust
         click.echo(f"{one.bucket}: skipped {what if one.changes else 'the notice about dropped events'}")
 
 
-def target_path(name: str) -> str:
+def target_api_path(name: str) -> str:
     return f"/targets/{quote(name, safe='')}"
 
 
@@ -337,10 +337,10 @@ def list_targets(client: Client) -> TargetList:
 
 
 def run_target_test(client: Client, name: str) -> Tested:
-    return decode(client.send_json("POST", f"{target_path(name)}/test", {}), Tested)
+    return decode(client.send_json("POST", f"{target_api_path(name)}/test", {}), Tested)
 
 
-def describe_delivery(delivery: Delivery) -> str:
+def describe_event_delivery(delivery: Delivery) -> str:
     """Return a line with one bucket's counts of delivered, waiting and missed events, and the last error."""
     parts = [f"{delivery.delivered:,} delivered"]
     parts += [f"{delivery.lag:,} waiting, the oldest for {human_seconds(delivery.lag_s)}"] if delivery.lag else []

@@ -10,10 +10,10 @@ import click
 
 from api.cli.declarations.commands import read_with_local_cluster_access
 from api.cli.importing.printing import print_names_with_reasons, print_titled_list, with_progress_output
-from api.cli.importing.s3_command import jobs_option, other_store_access
+from api.cli.importing.s3_command import jobs_option, other_store_connection_settings
 from api.cli.options import BUCKET, SelectedCluster, plan_option, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, print_message
-from api.client.endpoint import find_access
+from api.client.endpoint import find_connection_settings
 from api.client.http import http_status_of
 from api.client.progress import escape_for_terminal
 from api.migration.exporting.identities import read_identities
@@ -55,7 +55,7 @@ def s3(
     """
     if delete and as_json and not (yes or plan):
         raise click.UsageError("--delete with --json needs --yes or --plan")
-    target, access = other_store_access(url, None, "TARGET"), find_access(*cluster)
+    target, access = other_store_connection_settings(url, None, "TARGET"), find_connection_settings(*cluster)
     options = Options(
         buckets=buckets,
         deletes=delete,
@@ -68,7 +68,7 @@ def s3(
     )
     with _add_target_url_to_errors(target.endpoint), Export(access, target, options) as export:
         if plan or (delete and not yes):
-            _print_plan(planned := export.plan(), deletes=delete, as_json=as_json)
+            _print_export_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
                 raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
             confirm()
@@ -80,8 +80,8 @@ def s3(
                 f"the export has stopped after {plural(export.report.copied, 'object')}; run it again to continue"
             )
             raise
-    _print_result(export, as_json=as_json)
-    if not export.is_equal:
+    _print_export_result(export, as_json=as_json)
+    if not export.target_matches_cluster:
         raise SystemExit(CommandExit.INCOMPLETE)
 
 
@@ -100,7 +100,7 @@ def _add_target_url_to_errors(url: str) -> Iterator[None]:
         raise
 
 
-def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
+def _print_export_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
     if as_json:
         print_json(asdict(plan))
         return
@@ -118,7 +118,7 @@ def _print_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
     print_names_with_reasons("cannot be sent:", plan.failed)
 
 
-def _print_result(export: Export, *, as_json: bool) -> None:
+def _print_export_result(export: Export, *, as_json: bool) -> None:
     report, count = export.report, export.report.count
     added, removed = (export.users.added, export.users.removed) if export.users else (0, 0)
     if as_json:
@@ -157,7 +157,7 @@ def _print_result(export: Export, *, as_json: bool) -> None:
     print_titled_list("left out, or different:", report.not_copied)
     print_names_with_reasons("failed:", report.failed)
     print_names_with_reasons("not replaced:", report.conflicts)
-    if export.is_equal:
+    if export.target_matches_cluster:
         click.echo("the export is complete")
     elif report.is_complete and not count.surplus:
         click.echo(

@@ -41,7 +41,7 @@ def chart_job(name: str, replicas: int, size: str, secret: str | None) -> None:
         raise click.UsageError("this command runs only in a Kubernetes pod")
     server = KubernetesClient(host, int(os.environ["KUBERNETES_SERVICE_PORT"]), _ACCOUNT_FOLDER)
     if secret:
-        create_secret(server, secret)
+        create_pod_auth_secret(server, secret)
     for number in range(replicas):
         _expand_volume_claim(server, f"data-{name}-{number}", size)
     _delete_statefulset_if_resized(server, name, size)
@@ -75,13 +75,13 @@ class KubernetesClient:
             return response.status, json.load(response)
 
 
-def create_secret(server: KubernetesClient, name: str) -> None:
+def create_pod_auth_secret(server: KubernetesClient, name: str) -> None:
     """Create the Kubernetes secret with which the pods authenticate each other, unless it exists."""
     body = {"metadata": {"name": name}, "stringData": {"secret": secrets.token_hex(32)}}
     server.call("POST", "/api/v1/namespaces/{}/secrets", body, expected=(409,))
 
 
-def parse_quantity(size: str) -> Decimal:
+def parse_kubernetes_quantity(size: str) -> Decimal:
     """Convert a Kubernetes quantity such as 100Gi to bytes. Raises UsageError if it is malformed or zero."""
     if not (found := _QUANTITY.fullmatch(size)) or not Decimal(found[1]):
         raise click.UsageError(f"storage.size is {size!r}; it must be like 100Gi")
@@ -91,14 +91,14 @@ def parse_quantity(size: str) -> Decimal:
 def _expand_volume_claim(server: KubernetesClient, name: str, size: str) -> None:
     path = f"/api/v1/namespaces/{{}}/persistentvolumeclaims/{name}"
     status, claim = server.call("GET", path, expected=(404,))
-    if status != 404 and parse_quantity(_requested_storage(claim)) < parse_quantity(size):
+    if status != 404 and parse_kubernetes_quantity(_requested_storage_size(claim)) < parse_kubernetes_quantity(size):
         change = {"spec": {"resources": {"requests": {"storage": size}}}}
         # Not every storage class supports volume expansion.
         status, answer = server.call("PATCH", path, change, expected=(403, 422))
         print_message(
             f"{name} is being expanded to {size}"
             if status == 200
-            else f"{name} stays at {_requested_storage(claim)}: {answer['message']}"
+            else f"{name} stays at {_requested_storage_size(claim)}: {answer['message']}"
         )
 
 
@@ -109,13 +109,13 @@ def _delete_statefulset_if_resized(server: KubernetesClient, name: str, size: st
     """
     path = f"/apis/apps/v1/namespaces/{{}}/statefulsets/{name}"
     status, found = server.call("GET", path, expected=(404,))
-    if status != 404 and parse_quantity(_requested_storage(found["spec"]["volumeClaimTemplates"][0])) != parse_quantity(
-        size
-    ):
+    if status != 404 and parse_kubernetes_quantity(
+        _requested_storage_size(found["spec"]["volumeClaimTemplates"][0])
+    ) != parse_kubernetes_quantity(size):
         server.call("DELETE", path, {"propagationPolicy": "Orphan"}, expected=(404,))
         while server.call("GET", path, expected=(404,))[0] != 404:
             time.sleep(0.5)
 
 
-def _requested_storage(claim: Any) -> str:
+def _requested_storage_size(claim: Any) -> str:
     return str(claim["spec"]["resources"]["requests"]["storage"])

@@ -10,10 +10,15 @@ from api.cli.grammar import RenamedOption
 from api.cli.local.host_options import pop_public_access_options, public_access_options
 from api.cli.options import DurationType, dir_option, load_cluster_config
 from api.cli.output import print_message
-from api.host.first_start import advice_for_clients
+from api.host.first_start import client_connection_instructions
 from api.host.joining.copies import raise_to_three_copies, should_raise_copies
 from api.host.joining.invite import FAULT_TOLERANT_HOSTS_MIN, invite_hosts
-from api.host.joining.opening import check_public_access, open_to_clients, open_to_hosts, other_host_addresses
+from api.host.joining.opening import (
+    check_public_access,
+    open_cluster_to_other_hosts,
+    open_cluster_to_remote_clients,
+    other_host_addresses,
+)
 from cluster.local.hosts import own_host_address
 from cluster.local.sudo import readable_input_path
 
@@ -74,10 +79,10 @@ def invite(
             access, certificate=readable_input_path(access.certificate), key=readable_input_path(access.key)
         )
         check_public_access(config, access)
-    config = open_to_hosts(config, address)
+    config = open_cluster_to_other_hosts(config, address)
     if access is not None:
-        config = open_to_clients(config, access)
-        print_message(advice_for_clients(config, own_host_address(config)))
+        config = open_cluster_to_remote_clients(config, access)
+        print_message(client_connection_instructions(config, own_host_address(config)))
     if hosts is None:
         hosts = (
             max(1, FAULT_TOLERANT_HOSTS_MIN - 1 - len(other_host_addresses(config)))

@@ -20,7 +20,7 @@ from api.cli.local.host_options import (
 from api.cli.options import directory_argument
 from api.cli.output import print_message
 from api.client.endpoint import cluster_directory
-from api.host.joining.autojoin import run_listed_host
+from api.host.joining.autojoin import run_autojoin_host
 from api.host.joining.join import complete_join, fetch_and_write_host_files, start_supervisor
 from api.host.joining.protocol import decode_token
 from api.host.joining.shared_secret import read_secret
@@ -30,7 +30,7 @@ from cluster.exit_codes import CommandExit
 from cluster.installed import restart_on_version_change
 from cluster.linux import require_linux
 from cluster.local.listed_hosts import read_hosts
-from cluster.local.owner import act_as_owner
+from cluster.local.owner import act_as_cluster_owner
 from cluster.local.sudo import readable_input_path
 from cluster.local.takeover import refuse_minio_data
 
@@ -145,9 +145,9 @@ def autojoin(directory: str | None, hosts: str, secret_file: Path, settings: Pat
     spec = build_host_spec(
         cluster_directory(directory), options | {name: options[name] or None for name in _LISTEN_OPTIONS}
     )
-    act_as_owner(spec.folder, starts=True)
+    act_as_cluster_owner(spec.folder, starts=True)
     # If only root can read these input files, copy them now, before root privileges are dropped.
     secret_file, settings = readable_input_path(secret_file), readable_input_path(settings)
     spec = start_as_owner(spec, serves=True)
     warn_about_minio_variables()
-    sys.exit(run_listed_host(spec, hosts, secret_file, settings))
+    sys.exit(run_autojoin_host(spec, hosts, secret_file, settings))

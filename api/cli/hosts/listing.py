@@ -8,7 +8,7 @@ from api.cli.output import format_table, print_json
 from api.client.http import decode
 from api.client.progress import escape_for_terminal
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.hosts import describe_down
+from api.operator.status.hosts import describe_down_host
 from cluster.errors import Refused
 from cluster.text import human_bytes
 
@@ -25,7 +25,7 @@ def show(cluster: SelectedCluster, as_json: bool) -> None:
         return
     rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_host_row, facts.hosts)]
     click.echo(format_table(rows))
-    for line in (describe_down(host) for host in facts.hosts if host.state == "down"):
+    for line in (describe_down_host(host) for host in facts.hosts if host.state == "down"):
         click.echo(escape_for_terminal(line))
     for line in critical_host_warning_lines(facts):
         click.echo(line)

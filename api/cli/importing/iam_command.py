@@ -8,8 +8,8 @@ import click
 
 from api.cli.options import dir_option, json_option
 from api.cli.output import print_json
-from api.client.endpoint import find_access
-from api.client.ports import find_operator_access
+from api.client.endpoint import find_connection_settings
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.migration.minio.users.creation import UserImporter
 from api.migration.minio.users.export import IamExport, read_iam_export
@@ -46,7 +46,9 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
         uses_ldap=is_ldap_enabled_in_variables(MinioVariables(os.environ)),
     )
     result = UserImporter(
-        plan, find_access(directory, endpoint), find_operator_access(directory, operator_endpoint or endpoint)
+        plan,
+        find_connection_settings(directory, endpoint),
+        find_operator_port_settings(directory, operator_endpoint or endpoint),
     )
     result.run()
     left_out = plan.notes | plan.losses

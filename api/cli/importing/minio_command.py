@@ -9,12 +9,12 @@ from pathlib import Path
 
 import click
 
-from api.cli.importing.printing import print_plan, print_report_and_set_exit_code, with_progress_output
+from api.cli.importing.printing import print_import_plan, print_report_and_set_exit_code, with_progress_output
 from api.cli.importing.s3_command import jobs_option
 from api.cli.options import cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_access
-from api.client.ports import find_operator_access
+from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_connection_settings
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import Report
 from api.migration.importing.run import Options, Plan, plan_import
@@ -29,7 +29,7 @@ from api.migration.minio.takeover.findings import read_minio_data_and_settings
 from api.migration.minio.takeover.plan import (
     TakeoverPlan,
     format_section,
-    is_move_requested,
+    is_move_takeover_requested,
     require_no_objects_in_other_cluster,
 )
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -89,7 +89,10 @@ def minio(
             volume, scan_minio_drives(volume, buckets, users=False), planned, users=not no_users, as_json=as_json
         )
         return
-    access, operator = find_access(directory, endpoint), find_operator_access(directory, operator_endpoint or endpoint)
+    access, operator = (
+        find_connection_settings(directory, endpoint),
+        find_operator_port_settings(directory, operator_endpoint or endpoint),
+    )
     with ListingCache() as listings, with_progress_output(options) as printing:
         found, report = scan_minio_drives(volume, buckets, users=False, listings=listings), Report()
         outcome = import_scanned_drives(
@@ -101,7 +104,7 @@ def minio(
     # MinIO does not lock its folders, so the only sign that it is still running is that the folders changed during the
     # import.
     if scan_minio_drives(volume, buckets, users=False).fingerprint != found.fingerprint:
-        report.add_failed("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
+        report.add_failed_item("MinIO's folders", "they have changed during the import; stop MinIO, and import again")
     if outcome.created and not as_json:
         click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in outcome.created.items()))
     print_report_and_set_exit_code(report, as_json=as_json, more={"created": outcome.created})
@@ -123,7 +126,7 @@ def _find_cluster_for_plan(directory: str | None, endpoint: str | None) -> tuple
     """Find the cluster to plan the import against. If no option selects a cluster and none is running, return None and
     the reason."""
     try:
-        return find_access(directory, endpoint), ""
+        return find_connection_settings(directory, endpoint), ""
     except (Refused, Unavailable):
         if directory or endpoint:
             raise
@@ -152,7 +155,7 @@ def _print_takeover_plan_and_set_exit_code(volume: Volume, given: list[Path], pl
         raise Refused("TakingOver", f"a move has begun, and the moved objects are in {INNER_NAME}. {advice}")
     require_no_objects_in_other_cluster(given)
     takeover = TakeoverPlan.from_findings(
-        read_minio_data_and_settings(volume), folders, None, moves=bool(is_move_requested())
+        read_minio_data_and_settings(volume), folders, None, moves=bool(is_move_takeover_requested())
     )
     if not as_json:
         click.echo(format_section(takeover.title, takeover.describe()))
@@ -182,7 +185,7 @@ def _print_import_plan_and_set_exit_code(
     seconds = math.ceil(found.estimated_import_s * plan.objects / max(1, found.objects))
     # Leave the lack-of-space message out of this copy of the plan, because it is printed at the end of the output.
     printed = plan if as_json else replace(plan, lack_of_space="")
-    print_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
+    print_import_plan(printed, as_json=as_json, more={**counts, "seconds": seconds, "left_out": losses, "notes": notes})
     if not as_json:
         lines = [", ".join(f"{count} {kind}" for kind, count in counts.items())] if counts else []
         lines += [] if root else [f"expected time: {human_seconds(seconds)}"]

@@ -19,7 +19,7 @@ from cluster.text import human_bytes, plural_with_commas
 _DIFFERENCES_TITLE = "check these before you switch the applications:"
 
 
-def import_and_print(
+def run_import_and_print_result(
     source: SourceStore,
     access: ConnectionSettings,
     buckets: Sequence[str],
@@ -31,7 +31,7 @@ def import_and_print(
     """Plan or run an import, and print the result. Exits with INCOMPLETE if an object is not copied."""
     if plan:
         planned = plan_import(source, access, buckets, options)
-        print_plan(planned, as_json=as_json)
+        print_import_plan(planned, as_json=as_json)
         if not planned.is_possible:
             raise SystemExit(CommandExit.INCOMPLETE)
         return
@@ -43,7 +43,7 @@ def import_and_print(
 def print_report_and_set_exit_code(report: Report, *, as_json: bool, more: Mapping[str, object] = {}) -> None:
     """Print the import report. Exit with INCOMPLETE if an object was not copied, or if the source's listing may be
     incomplete."""
-    print_report(report, as_json=as_json, more=more)
+    print_import_report(report, as_json=as_json, more=more)
     if not report.is_complete or report.is_partial:
         raise SystemExit(CommandExit.INCOMPLETE)
 
@@ -66,7 +66,7 @@ def _overwrite_terminal_line(text: str) -> None:
     sys.stderr.flush()
 
 
-def print_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
+def print_import_plan(plan: Plan, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
     """Print what an import would copy, and what it would leave out. `more` has additional fields for JSON."""
     if as_json:
         lack = {"lack_of_space": plan.lack_of_space} if plan.lack_of_space else {}
@@ -113,7 +113,7 @@ def _bucket_plan_json(plan: BucketPlan) -> dict[str, object]:
     )
 
 
-def print_report(report: Report, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
+def print_import_report(report: Report, *, as_json: bool = False, more: Mapping[str, object] = {}) -> None:
     """Print what an import has done, and what it has left out. `more` has additional fields for JSON."""
     if as_json:
         document = {

@@ -5,10 +5,10 @@ import os
 
 import click
 
-from api.cli.importing.printing import import_and_print, print_report_and_set_exit_code, with_progress_output
+from api.cli.importing.printing import print_report_and_set_exit_code, run_import_and_print_result, with_progress_output
 from api.cli.options import BUCKET, cluster_connection_options, plan_option
 from api.cli.output import print_message
-from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
 from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
@@ -71,8 +71,8 @@ def s3(
 
     To resume, run the same command again. Objects that are already identical are skipped.
     """
-    origin = other_store_access(url, keys_file)
-    access = find_access(directory, endpoint)
+    origin = other_store_connection_settings(url, keys_file)
+    access = find_connection_settings(directory, endpoint)
     if origin.endpoint == access.endpoint:
         raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
@@ -80,18 +80,20 @@ def s3(
     source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, bucket_endpoints))
     options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags)
     if plan or not follow:
-        import_and_print(source, access, buckets, options, plan=plan, as_json=as_json)
+        run_import_and_print_result(source, access, buckets, options, plan=plan, as_json=as_json)
         return
     report = Report()
     with with_progress_output(options) as printing, open_import(source, access, buckets, printing, report) as passes:
         with contextlib.suppress(KeyboardInterrupt):
             follow_source(passes, source, buckets, print_message)
         if not passes.completed_passes:
-            report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
+            report.add_failed_item(origin.endpoint, "the import was stopped before the end of its first pass")
     print_report_and_set_exit_code(report, as_json=as_json)
 
 
-def other_store_access(url: str, keys_file: str | None, variable_prefix: str = "SOURCE") -> ConnectionSettings:
+def other_store_connection_settings(
+    url: str, keys_file: str | None, variable_prefix: str = "SOURCE"
+) -> ConnectionSettings:
     """Return the endpoint and credentials of another store. The credentials come from `keys_file`, or from the
     environment variables with the prefix `variable_prefix`.
 

@@ -6,11 +6,11 @@ import click
 
 from api.cli.bucket_snapshots.snapshot_or_time import resolve_snapshot_or_time
 from api.cli.jobs.following import (
-    describe_counts,
-    describe_step,
-    fetch_plan_pages,
+    describe_job_counts,
+    describe_job_step,
+    fetch_job_plan_pages,
     no_wait_option,
-    print_plan,
+    print_job_plan,
     report_job_outcome,
     start_job,
     warn_about_weak_encryption,
@@ -72,7 +72,7 @@ def restore(
     with cluster.client() as client:
         order = RestoreOrder(resolve_snapshot_or_time(client, name, point), prefix, keep_new)
         if plan:
-            print_plan(client, name, order, as_json=as_json)
+            print_job_plan(client, name, order, as_json=as_json)
             return
         if not yes and not _confirm_restore(client, name, order, as_json=as_json):
             return
@@ -88,7 +88,7 @@ def _confirm_restore(client: Client, bucket: str, order: RestoreOrder, *, as_jso
     Raises Refused (NotConfirmed) if the user declines.
     """
     counts, first = Counts(), list[PlannedStep]()
-    for page in fetch_plan_pages(client, bucket, order):
+    for page in fetch_job_plan_pages(client, bucket, order):
         counts += page.counts
         first += page.steps[: _STEPS_SHOWN_MAX - len(first)]
     client.close()
@@ -96,14 +96,14 @@ def _confirm_restore(client: Client, bucket: str, order: RestoreOrder, *, as_jso
         if as_json:
             print_json({"state": "done", "undo": None, "counts": counts})
         else:
-            click.echo(f"nothing to restore: {describe_counts(counts)}")
+            click.echo(f"nothing to restore: {describe_job_counts(counts)}")
         return False
     for step in first:
-        print_message(describe_step(step))
+        print_message(describe_job_step(step))
     if more := counts.keys - counts.unchanged - len(first):
         print_message(f"and {more:,} more, which --plan lists")
     print_message(
-        f"Restore {escape_for_terminal(f'{bucket}/{order.prefix} to {order.to}')}: {describe_counts(counts)}."
+        f"Restore {escape_for_terminal(f'{bucket}/{order.prefix} to {order.to}')}: {describe_job_counts(counts)}."
     )
     if counts.deleted:
         print_message(

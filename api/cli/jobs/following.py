@@ -27,12 +27,12 @@ takes."""
 no_wait_option = click.option("--no-wait", is_flag=True, help="Start the job, and exit without waiting for it.")
 
 
-def job_path(bucket: str, job_id: int) -> str:
+def job_api_path(bucket: str, job_id: int) -> str:
     """Return the REST API path of a job."""
     return f"{bucket_path(bucket)}/jobs/{job_id}"
 
 
-def fetch_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
+def fetch_job_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[PlanPage]:
     """Yield the pages of a job's plan: the steps that the job would perform if it started now."""
     query: dict[str, str] = {}
     while True:
@@ -44,19 +44,19 @@ def fetch_plan_pages(client: Client, bucket: str, order: JobOrder) -> Iterator[P
         query = {"cursor": page.next_cursor}
 
 
-def print_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
+def print_job_plan(client: Client, bucket: str, order: JobOrder, *, as_json: bool) -> None:
     """Print each step that a job would perform, and the totals."""
     counts, steps = Counts(), list[PlannedStep]()
-    for page in fetch_plan_pages(client, bucket, order):
+    for page in fetch_job_plan_pages(client, bucket, order):
         counts += page.counts
         if as_json:
             steps += page.steps
         elif page.steps:
-            click.echo("\n".join(map(describe_step, page.steps)))
+            click.echo("\n".join(map(describe_job_step, page.steps)))
     if as_json:
         print_json({"counts": counts, "steps": steps})
     else:
-        click.echo(f"nothing was changed; the plan is: {describe_counts(counts)}")
+        click.echo(f"nothing was changed; the plan is: {describe_job_counts(counts)}")
         warn_about_weak_encryption(bucket, counts)
         if counts.skipped and isinstance(order, RenameOrder):
             print_message(
@@ -79,14 +79,14 @@ def warn_about_weak_encryption(bucket: str, counts: Counts) -> None:
         print_message(f"warning: {plural(counts.plain, 'object comes', 'objects come')} back unencrypted; {remedy}")
 
 
-def describe_step(step: PlannedStep) -> str:
+def describe_job_step(step: PlannedStep) -> str:
     """Format one step of a job's plan as a line: action, key, and any error."""
     return f"{step.action:<8}{escape_for_terminal(step.key)}" + (
         f": {step.code}: {escape_for_terminal(step.message)}" if step.code else ""
     )
 
 
-def describe_counts(counts: Counts) -> str:
+def describe_job_counts(counts: Counts) -> str:
     """Format the nonzero object counts of a restore, clone or rename job, such as
     `3 created, 1 replaced (12 B), 90 unchanged`."""
     numbers = msgspec.structs.asdict(counts)
@@ -116,7 +116,10 @@ def wait_for_job(client: Client, job: JobEntry) -> JobEntry:
             while job.state == "running":
                 time.sleep(POLL_S)
                 try:
-                    job, answered = decode(client.call("GET", job_path(job.bucket, job.id)), JobEntry), time.monotonic()
+                    job, answered = (
+                        decode(client.call("GET", job_api_path(job.bucket, job.id)), JobEntry),
+                        time.monotonic(),
+                    )
                 except (Unavailable, OutcomeUnknown):
                     if time.monotonic() > answered + UNRESPONSIVE_S_MAX:
                         raise
@@ -126,11 +129,11 @@ def wait_for_job(client: Client, job: JobEntry) -> JobEntry:
                 error, counted = job.error, job.counts.keys
     finally:
         if job.state == "running":
-            print_message(_still_running_hint(job))
+            print_message(_job_still_running_hint(job))
     return job
 
 
-def _still_running_hint(job: JobEntry) -> str:
+def _job_still_running_hint(job: JobEntry) -> str:
     names = f"{shlex.quote(job.bucket)} {job.id}"
     return f"the job is still running; `trilith job wait {names}` follows it, and `trilith job cancel {names}` stops it"
 
@@ -144,7 +147,7 @@ def describe_job(job: JobEntry) -> str:
         replaced = f", {job.counts.replaced:,} replaced" if job.counts.replaced else ""
         progress = f"{job.counts.changed:,}{rest} moved ({human_bytes(job.counts.bytes)}){replaced}"
     else:
-        progress = describe_counts(job.counts)
+        progress = describe_job_counts(job.counts)
     target = "" if job.kind == "restore" else f" to {job.target}"
     return escape_for_terminal(f"{job.kind} of {job.source}{target}: {job.state}, {progress}")
 
@@ -173,6 +176,6 @@ def report_job_outcome(client: Client, job: JobEntry, *, waits: bool, as_json: b
     job = wait_for_job(client, job) if waits else job
     print_job(job, as_json=as_json)
     if job.state == "running":
-        print_message(_still_running_hint(job))
+        print_message(_job_still_running_hint(job))
     elif job.state != "done" or job.counts.skipped:
         sys.exit(CommandExit.INCOMPLETE)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import click
 
 from api.cli.grammar import CommandGroup
-from api.cli.jobs.following import describe_job, job_path, print_job, report_job_outcome
+from api.cli.jobs.following import describe_job, job_api_path, print_job, report_job_outcome
 from api.cli.options import BUCKET, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message
 from api.cli.shell.names import complete_bucket
@@ -66,7 +66,7 @@ def _list_all_jobs(client: Client) -> Iterator[JobEntry]:
 @uses_object_port
 def show(bucket: str, job_id: int, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the progress of a job, and the keys that it has skipped."""
-    print_job(decode(cluster.client().call("GET", job_path(bucket, job_id)), JobEntry), as_json=as_json)
+    print_job(decode(cluster.client().call("GET", job_api_path(bucket, job_id)), JobEntry), as_json=as_json)
 
 
 @job.command()
@@ -77,7 +77,7 @@ def wait(bucket: str, job_id: int, cluster: SelectedCluster, as_json: bool) -> N
     """Wait for a job to finish. The exit code is 8 if the job failed, was cancelled or skipped keys."""
     with cluster.client() as client:
         report_job_outcome(
-            client, decode(client.call("GET", job_path(bucket, job_id)), JobEntry), waits=True, as_json=as_json
+            client, decode(client.call("GET", job_api_path(bucket, job_id)), JobEntry), waits=True, as_json=as_json
         )
 
 
@@ -87,4 +87,4 @@ def wait(bucket: str, job_id: int, cluster: SelectedCluster, as_json: bool) -> N
 @uses_object_port
 def cancel(bucket: str, job_id: int, cluster: SelectedCluster, as_json: bool) -> None:
     """Cancel a job. The changes that it has already made are kept."""
-    print_job(decode(cluster.client().call("DELETE", job_path(bucket, job_id)), JobEntry), as_json=as_json)
+    print_job(decode(cluster.client().call("DELETE", job_api_path(bucket, job_id)), JobEntry), as_json=as_json)

@@ -5,10 +5,10 @@ from typing import Any
 import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
-from api.cli.jobs.following import no_wait_option, print_plan, report_job_outcome, start_job
+from api.cli.jobs.following import no_wait_option, print_job_plan, report_job_outcome, start_job
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import print_json, print_message
-from api.cli.shell.names import complete_name
+from api.cli.shell.names import complete_object_name
 from api.client import names, objects
 from api.client.http import Client
 from api.client.progress import escape_for_terminal
@@ -18,8 +18,8 @@ from cluster.errors import Refused, suppress_refused
 
 
 @click.command()
-@click.argument("source", metavar="BUCKET/KEY", shell_complete=complete_name)
-@click.argument("target", metavar="BUCKET/KEY", shell_complete=complete_name)
+@click.argument("source", metavar="BUCKET/KEY", shell_complete=complete_object_name)
+@click.argument("target", metavar="BUCKET/KEY", shell_complete=complete_object_name)
 @click.option("-r", "--recursive", is_flag=True, help="Rename a folder: all keys below BUCKET/PREFIX/.")
 @click.option("--overwrite", is_flag=True, help="Replace existing objects at the destination.")
 @plan_option
@@ -58,7 +58,7 @@ def mv(
                     raise click.UsageError(f"the source and the destination are both {escape_for_terminal(str(old))}")
                 (_print_move_plan if plan else _move_object)(client, old, new, overwrite=overwrite, as_json=as_json)
             elif plan:
-                print_plan(client, old.bucket, order, as_json=as_json)
+                print_job_plan(client, old.bucket, order, as_json=as_json)
             else:
                 report_job_outcome(client, start_job(client, old.bucket, order), waits=not no_wait, as_json=as_json)
         except Refused as error:
@@ -93,7 +93,7 @@ def _move_object(client: Client, old: names.Name, new: names.Name, *, overwrite:
     else:
         source = {"bucket": old.bucket, "key": old.key}
         kept = EncryptionPreserver(client, new.bucket)
-        metadata = kept.fetch_metadata(old)
+        metadata = kept.fetch_object_metadata(old)
         first |= {
             "encryption": kept.encryption_to_request(old, metadata),
             "storage_class": metadata.get("storage_class"),

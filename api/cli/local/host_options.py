@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from api.cli.grammar import RenamedOption
-from api.cli.options import with_options
+from api.cli.options import apply_option_decorators
 from api.client.endpoint import require_endpoint
 from api.client.terminal import print_message
 from api.host.first_start import ROOT_VARIABLES, is_external_address
@@ -82,7 +82,7 @@ def public_access_options[F: Callable[..., Any]](function: F) -> F:
             help="Additional DNS name or address for the certificate that the cluster issues.",
         ),
     )
-    return with_options(function, options)
+    return apply_option_decorators(function, options)
 
 
 def pop_public_access_options(given: dict[str, Any]) -> PublicAccess | None:
@@ -170,7 +170,7 @@ def new_cluster_options[**P, R](
         click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
         click.option("--insecure-listen", is_flag=True, help="Allow unencrypted HTTP on a non-loopback address."),
     )
-    return lambda function: with_options(function, options)
+    return lambda function: apply_option_decorators(function, options)
 
 
 def build_host_spec(folder: Path, given: dict[str, Any], *, is_new: bool = True) -> HostSpec:

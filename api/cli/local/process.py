@@ -5,8 +5,8 @@ import click
 from api.cli.options import dir_option, load_cluster_config
 from api.cli.output import print_message
 from api.cli.printer import Printer
-from api.host.admin.processes import require_own_node, start_process, stop_process
-from api.host.sharing import certify_node
+from api.host.admin.processes import require_node_on_this_host, start_process, stop_process
+from api.host.sharing import create_node_certificate
 from cluster import identity
 from cluster.config import CHUNK_DAEMON, role_of
 
@@ -34,7 +34,7 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
             "create the certificates there instead"
         )
     made = renew or not (folder / f"{name}.pem").exists()
-    certify_node(config, name, role, renew=renew)
+    create_node_certificate(config, name, role, renew=renew)
     verb = "made" if made else "there already:"
     click.echo(
         f"{verb} {folder / name}.pem and {folder / name}.key; copy ca.pem along with them, but keep ca.key on this host"
@@ -56,7 +56,7 @@ _force_option = click.option("--force", is_flag=True, help="Stop the process eve
 @dir_option("the cluster")
 def stop(name: str, force: bool, directory: str | None) -> None:
     """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
-    config = require_own_node(load_cluster_config(directory), name)
+    config = require_node_on_this_host(load_cluster_config(directory), name)
     stop_process(config, name, force=force)
     click.echo(f"{name} is stopped; `trilith process start {name}` starts it")
 
@@ -66,7 +66,7 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 @dir_option("the cluster")
 def start(name: str, directory: str | None) -> None:
     """Start the process NAME of this host, after `trilith process stop` or a repair."""
-    start_process(require_own_node(load_cluster_config(directory), name), name, Printer())
+    start_process(require_node_on_this_host(load_cluster_config(directory), name), name, Printer())
     click.echo(f"{name} is running")
 
 
@@ -76,7 +76,7 @@ def start(name: str, directory: str | None) -> None:
 @dir_option("the cluster")
 def restart(name: str, force: bool, directory: str | None) -> None:
     """Restart the process NAME of this host with the currently installed version, and wait until it is ready."""
-    config = require_own_node(load_cluster_config(directory), name)
+    config = require_node_on_this_host(load_cluster_config(directory), name)
     stop_process(config, name, force=force)
     start_process(config, name, Printer())
     click.echo(f"{name} is running again")

@@ -14,9 +14,9 @@ import msgspec
 from api.cli.class_table import format_class_table
 from api.cli.options import endpoint_option, json_option
 from api.cli.output import describe_space, print_json
-from api.client.endpoint import existing_cluster_directory, find_access
+from api.client.endpoint import existing_cluster_directory, find_connection_settings
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator_access
+from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.operator.schema import (
     BacklogFacts,
@@ -83,9 +83,9 @@ def _fetch_and_print_status(
 ) -> dict[str, Any]:
     """Fetch the cluster status, print it once and return it. Raises Unavailable if the operator API does not
     respond."""
-    remote = find_remote_operator_access(folder, endpoint)
+    remote = find_remote_operator_settings(folder, endpoint)
     try:
-        with Client(remote or find_access(folder, endpoint, operator=True)) as client:
+        with Client(remote or find_connection_settings(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
         if remote is None and not as_json and (existing_cluster_directory(folder) / FILE_NAME).exists():
@@ -145,9 +145,11 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]], *, in_full: b
         "in progress:": [line for one in findings if one.progress for line in _format_status_finding(one)],
         "advice:": [line for one in findings if one.severity == "advice" for line in _format_status_finding(one)],
         "repair:": [*_repair_progress_lines(facts.repair)] if facts.repair else [],
-        "backlogs:": [_format_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")],
+        "backlogs:": [
+            _format_work_backlog(one) for one in facts.backlogs if in_full or (one.left and one.work != "repair")
+        ],
         "facts:": [one.text for one in findings if one.severity == "fact" and in_full],
-        "workers:": [_format_worker(one) for one in facts.workers if in_full],
+        "workers:": [_format_worker_status(one) for one in facts.workers if in_full],
     }
     for title, lines in sections.items():
         if lines:
@@ -216,7 +218,7 @@ def _node_status_lines(facts: StatusFacts, stopped: set[str], *, in_full: bool) 
     for node in nodes:
         state = "stopped" if node.name in stopped else "down"
         if node.up:
-            state = _format_member(node) if isinstance(node, MemberFacts) else _format_chunk_daemon(node)
+            state = _format_member_status(node) if isinstance(node, MemberFacts) else _format_chunk_daemon_status(node)
         if in_full or not node.up or node.name in notable:
             yield f"  {node.name:<10} {state}{f'  on {node.host}' if is_spread and node.host else ''}"
     for service in facts.services:
@@ -301,7 +303,7 @@ def critical_host_warning_lines(facts: StatusFacts) -> Iterator[str]:
         )
 
 
-def _format_worker(worker: WorkerFacts) -> str:
+def _format_worker_status(worker: WorkerFacts) -> str:
     times = {"success": worker.succeeded_s, "error": worker.error_s}
     last = ", ".join(
         f"last {name} {human_seconds(max(0, int(time.time() - at)))} ago" for name, at in times.items() if at
@@ -309,7 +311,7 @@ def _format_worker(worker: WorkerFacts) -> str:
     return f"{worker.process:<10} {worker.name:<19} {worker.state:<9} {last}{_reason_suffix(worker.error)}".rstrip()
 
 
-def _format_member(member: MemberFacts) -> str:
+def _format_member_status(member: MemberFacts) -> str:
     """Format the role, Raft term and log position of a running member."""
     return (
         f"{member.role:<10} term {member.term}  commit {member.commit}"
@@ -317,12 +319,12 @@ def _format_member(member: MemberFacts) -> str:
     )
 
 
-def _format_chunk_daemon(chunkd: ChunkdFacts) -> str:
+def _format_chunk_daemon_status(chunkd: ChunkdFacts) -> str:
     """Format the state, chunk count and free space of a running chunk daemon."""
     return (
         f"{chunkd.state:<10} {plural(chunkd.chunks, 'chunk')}"
         f"  {human_bytes(chunkd.bytes_free)} free of {human_bytes(chunkd.bytes_total)}"
-        f"{''.join(f'  {fact}' for fact in _disk_details(chunkd))}{_format_drain_progress(chunkd)}"
+        f"{''.join(f'  {fact}' for fact in _disk_health_details(chunkd))}{_format_drain_progress(chunkd)}"
     )
 
 
@@ -346,7 +348,7 @@ def _repair_progress_lines(repair: RepairFacts) -> Iterator[str]:
         )
 
 
-def _format_backlog(backlog: BacklogFacts) -> str:
+def _format_work_backlog(backlog: BacklogFacts) -> str:
     if not backlog.left:
         return f"{backlog.work:<10} nothing left"
     size = f" ({human_bytes(backlog.left_bytes)})" if backlog.left_bytes else ""
@@ -366,7 +368,7 @@ def _format_scrub_progress(member: MemberFacts) -> str:
     return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
 
 
-def _disk_details(chunkd: ChunkdFacts) -> Iterator[str]:
+def _disk_health_details(chunkd: ChunkdFacts) -> Iterator[str]:
     """Yield the latency, fault counts and background work of a daemon. Values that are zero are left out."""
     if chunkd.latency_ms:
         yield f"{chunkd.latency_ms:g} ms"

@@ -28,10 +28,16 @@ from api.client import known_clusters
 from api.client.endpoint import cluster_directory
 from api.client.terminal import print_message
 from api.host import foreground, readiness
-from api.host.background import change_address, refuse_if_running, start_detached, stop_cluster, warning_before_stop
-from api.host.first_start import advice_for_clients, create_cluster
+from api.host.background import (
+    change_host_address,
+    refuse_if_cluster_running,
+    start_supervisor_detached,
+    stop_cluster,
+    warning_before_host_stop,
+)
+from api.host.first_start import client_connection_instructions, create_cluster
 from api.host.owner import start_as_owner
-from api.host.run import apply_at_start, run_host
+from api.host.run import apply_declarations_at_start, run_host
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
@@ -39,9 +45,9 @@ from cluster.exit_codes import CommandExit
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import local_nodes_only, own_host_address
-from cluster.local.owner import act_as_owner
+from cluster.local.owner import act_as_cluster_owner
 from cluster.local.restored import refuse_unfinished_recovery
-from cluster.local.systemd import cluster_unit
+from cluster.local.systemd import cluster_systemd_unit
 from cluster.local.takeover import has_cluster, refuse_minio_data
 from cluster.local.waiting import refuse_if_autojoin_waiting
 from cluster.work_folder import work_folder_if_running
@@ -115,12 +121,12 @@ def up(directory: str | None, detach: bool, peers: tuple[str, ...], **options: A
     warn_about_minio_variables()
     refuse_minio_data([folder, *(() if (folder / FILE_NAME).exists() else spec.disks)])
     if spec.chunkds is not None:
-        refuse_if_running(folder)
+        refuse_if_cluster_running(folder)
     refuse_unfinished_recovery(folder)
     if (folder / FILE_NAME).exists():
-        if change_address(work_folder_if_running(folder), spec.address, peers, detach=detach):
+        if change_host_address(work_folder_if_running(folder), spec.address, peers, detach=detach):
             if spec.apply_file:
-                apply_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
+                apply_declarations_at_start(spec.apply_file, load(folder / FILE_NAME), read_endpoints(folder))
             sys.exit(_print_startup_result(folder))
     elif peers:
         raise click.UsageError(f"--peer needs an existing cluster, but there is none in {folder}")
@@ -170,7 +176,7 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
         print_message(
             f"{folder / FILE_NAME} cannot be read, so the unit waits only for the drive of {folder} to be mounted"
         )
-    click.echo(cluster_unit(executable, str(folder), user or folder.owner(), drives), nl=False)
+    click.echo(cluster_systemd_unit(executable, str(folder), user or folder.owner(), drives), nl=False)
 
 
 @click.command()
@@ -183,9 +189,9 @@ def down(directory: str | None, yes: bool) -> None:
     warning, and on a terminal it asks for confirmation.
     """
     folder = cluster_directory(directory)
-    act_as_owner(folder)
+    act_as_cluster_owner(folder)
     refuse_if_autojoin_waiting(folder)
-    if warning := warning_before_stop(folder):
+    if warning := warning_before_host_stop(folder):
         print_message(f"warning: {warning}")
         if not yes and os.isatty(0) and os.isatty(2):
             confirm("nothing was stopped")
@@ -206,7 +212,7 @@ def start_host_and_print_outcome(spec: HostSpec) -> int:
     """Start this host in the background, print the outcome, and return the exit code. If the supervisor exits during
     the start, print its output and exit."""
     try:
-        start_detached(spec)
+        start_supervisor_detached(spec)
     except subprocess.CalledProcessError as exited:
         print_message(exited.output)
         sys.exit(max(exited.returncode, CommandExit.REFUSED))
@@ -225,6 +231,6 @@ def _print_startup_result(folder: Path) -> int:
         click.echo(
             f"these nodes are running on this host: {', '.join(node.name for node in local_nodes_only(config).nodes)}"
         )
-    if advice := advice_for_clients(config, own_host_address(config)):
+    if advice := client_connection_instructions(config, own_host_address(config)):
         print_message(advice)
     return readiness.exit_code(endpoints.missing)

@@ -12,7 +12,7 @@ from api.cli.metadata import full_backup
 from api.cli.options import DurationType, dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
-from api.host.admin.saving import save_snapshot
+from api.host.admin.saving import save_metadata_snapshot
 from api.host.backup.opening import backup_root_folder, is_bucket_destination, is_full_backup_destination
 from api.host.backup.verify_metadata import KEYS_SHOWN_MAX, BackupContents, describe_needed_cluster_keys, verify_backup
 from cluster.errors import TrilithError
@@ -76,7 +76,7 @@ def save(
         raise click.UsageError("a folder, a bucket, --every, --keep, --read and --cluster-key-file need --full")
     config = load_cluster_config(directory)
     with progress_meter() as progress:
-        manifest = save_snapshot(config, Path(file), progress, replace=force, records=True)
+        manifest = save_metadata_snapshot(config, Path(file), progress, replace=force, records=True)
     if as_json:
         print_json(manifest)
     else:

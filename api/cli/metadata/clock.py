@@ -38,15 +38,15 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
             config, lambda operator: _refresh_and_read_clock(operator, ConfirmClock(found.wall_ms))
         )
     times = {"clock": iso_time_in_seconds(found.wall_ms), "passed": iso_time_in_seconds(found.trusted_now_ms)}
-    times["expiry"] = iso_time_in_seconds(found.for_expiry.trusted_now_ms)
+    times["expiry"] = iso_time_in_seconds(found.expiry_clock.trusted_now_ms)
     if as_json:
-        print_json(times | {"unconfirmed_s": found.unconfirmed_ms // 1000})
+        print_json(times | {"unconfirmed_s": found.unconfirmed_wall_offset_ms // 1000})
         return
     click.echo(f"clock   {times['clock']}")
     click.echo(f"passed  {times['passed']} (the time used for object retention)")
     click.echo(f"expiry  {times['expiry']} (the time used for object expiry)")
-    if found.unconfirmed_ms:
-        click.echo(found.operator_advice)
+    if found.unconfirmed_wall_offset_ms:
+        click.echo(found.untrusted_clock_advice)
 
 
 async def _refresh_and_read_clock(operator: MembershipClient, first: ConfirmClock | None = None) -> Clock:

@@ -14,7 +14,7 @@ from api.client.encryption import read_customer_key
 from api.client.names import Name, parse_name, parse_name_with_key
 from api.client.progress import escape_for_terminal
 from api.host.backup.locks import Lock
-from api.host.backup.objects import BackupRunReader, open_run
+from api.host.backup.objects import BackupRunReader, open_backup_run
 from api.host.backup.to_bucket import restore_into_bucket
 from api.host.backup.to_folder import restore_to_folder
 from api.operator.admin.schema import Extracted, SavedObject
@@ -61,7 +61,7 @@ def ls(
     def buckets(newest: str) -> list[str]:
         with (
             open_backup(text, directory, cluster_key_file) as destination,
-            open_run(destination, run_name or newest) as saved,
+            open_backup_run(destination, run_name or newest) as saved,
         ):
             return saved.buckets()
 
@@ -70,7 +70,7 @@ def ls(
         return
     with (
         open_backup(text, directory, cluster_key_file, shows_progress=False) as destination,
-        open_run(destination, run_name) as saved,
+        open_backup_run(destination, run_name) as saved,
     ):
         entries = saved.objects(parse_name(name), "" if recursive else "/")
         if versions:
@@ -137,7 +137,7 @@ def get(
             text, config.base if config else directory, cluster_key_file, needs_key=True, reports_damage=True
         ) as destination,
         Lock(destination.store, exclusive=False).held(if_writable=True),
-        open_run(destination, run_name) as saved,
+        open_backup_run(destination, run_name) as saved,
     ):
         if folder == "-":
             _write_object_to_stdout(saved, name, key)

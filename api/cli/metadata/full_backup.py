@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from api.cli.metadata.schedules import check_schedule, set_schedule
+from api.cli.metadata.schedules import set_backup_schedule, validate_backup_schedule
 from api.cli.options import dir_option, json_option, load_cluster_config, yes_option
 from api.cli.output import confirm, format_table, print_json, print_message, progress_meter
 from api.client.progress import escape_for_terminal
@@ -25,9 +25,9 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
-from api.host.backup.remove import RunRemovalResult, remove_runs, runs_to_prune
+from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
 from api.host.backup.termination import interrupted_by_sigterm
-from api.host.backup.verify import report_damage, report_missing_backup, verify_run_content
+from api.host.backup.verify import report_backup_damage, report_missing_backup, verify_run_content
 from api.host.backup.verify_metadata import (
     BackupContents,
     fetch_and_verify_metadata,
@@ -41,7 +41,7 @@ from cluster.config import Config
 from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.linux import require_linux
-from cluster.local.owner import act_as_owner
+from cluster.local.owner import act_as_cluster_owner
 from cluster.log import log_only_errors
 from cluster.text import human_bytes, plural
 from metaraft.protocol.commands.backups import BackupSchedule, ForgetBackup
@@ -73,7 +73,7 @@ def run_full_backup(
     """
     log_only_errors()
     if schedule := BackupSchedule(every_s, keep) if every_s else None:
-        check_schedule(config, text, schedule.every_s)
+        validate_backup_schedule(config, text, schedule.every_s)
     with _print_resume_hint_on_interrupt(), progress_meter() as progress:
         added = add_backup_run(
             config, text, keep, schedule=schedule, read=read, force=force, key_file=key_file, progress=progress
@@ -104,7 +104,7 @@ def run_full_backup(
         )
         print_message(f"The backup does not contain it, and without it {need}.")
     if schedule:  # store the backup schedule a second time, in case storing it during the backup run failed
-        set_schedule(config, added.destination, schedule)
+        set_backup_schedule(config, added.destination, schedule)
     if added.not_removed:
         print_message(f"the run is saved, but {escape_for_terminal(added.not_removed)}")
     if run.lost.objects:
@@ -155,7 +155,7 @@ def verify_full_backup(
     Exit with INCOMPLETE if anything is missing or damaged, or if `key_file` does not contain the run's cluster key.
     """
     with open_backup(text, directory, key_file, reports_damage=True) as destination:
-        run = destination.choose_run(run_name)
+        run = destination.choose_backup_run(run_name)
         with Lock(destination.store, exclusive=False).held(if_writable=True):
             file, _, found = fetch_and_verify_metadata(destination, run)
             verdict = verify_run_content(destination, run, file, read=read)
@@ -213,7 +213,7 @@ def remove(
     if names and keep:
         raise click.UsageError("give either runs or --keep, not both")
     with open_backup(text, directory, cluster_key_file) as destination:
-        destination.require_runs(names)
+        destination.require_runs_exist(names)
         runs = destination.list_runs({})
     newest = {run.metadata.cluster_id: run.name for run in runs}
     chosen = (
@@ -224,7 +224,7 @@ def remove(
         confirm("nothing was removed")
     with open_backup(text, directory, cluster_key_file) as destination:
         try:
-            removal = remove_runs(destination, chosen)
+            removal = remove_backup_runs(destination, chosen)
         finally:
             gone = {*chosen} - {*destination.run_names()}
             if clusters := {cluster_id for cluster_id, name in newest.items() if name in gone}:
@@ -301,7 +301,7 @@ def open_backup(
     # Scheduled backups run as an ordinary user and must be able to use the backup's files, so do not create those files
     # as root.
     if config is None and not is_bucket_destination(text) and os.geteuid() == 0:
-        act_as_owner(backup_root_folder(text))
+        act_as_cluster_owner(backup_root_folder(text))
     with (
         progress_meter(quiet=not shows_progress) as progress,
         open_destination(text, scratch_parent_folder(config), config, key_file, progress) as destination,
@@ -309,7 +309,7 @@ def open_backup(
         try:
             yield destination
         finally:
-            if reports_damage and destination.damaged and not report_damage(destination, config):
+            if reports_damage and destination.damaged and not report_backup_damage(destination, config):
                 print_message(
                     "warning: the damage was not reported to a cluster; give --dir to make it appear in that "
                     "cluster's status immediately"

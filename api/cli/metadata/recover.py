@@ -31,7 +31,7 @@ from cluster.exit_codes import CommandExit
 from cluster.local.hints import other_cluster_advice
 from cluster.local.public import name_constraint_advice
 from cluster.local.restored import MADE_FILE, RECOVERY_FOLDER
-from cluster.local.setup import decode_host_config_backup, referenced_files
+from cluster.local.setup import decode_host_config_backup, files_referenced_by_config
 from cluster.local.supervisor import supervisor_pid
 from cluster.text import plural
 from metaraft.rebuild.logs import LogPosition
@@ -156,7 +156,7 @@ def print_recovery_report(findings: RecoveryFindings, *, as_json: bool) -> None:
     state, census = findings.state.snapshot, findings.census
     sources = [_metadata_source_row(one, findings) for one in findings.found.sources]
     warnings = [
-        *_damage_warnings(findings),
+        *_metadata_damage_warnings(findings),
         *_lost_change_warnings(findings),
         *_lost_settings_warnings(findings),
         *findings.found.unreadable,
@@ -232,7 +232,7 @@ def _disk_rows(findings: RecoveryFindings) -> Iterator[tuple[str, str]]:
         yield disk.node, f"missing; it was{location or f' in the zone {disk.zone}'}"
 
 
-def _damage_warnings(findings: RecoveryFindings) -> Iterator[str]:
+def _metadata_damage_warnings(findings: RecoveryFindings) -> Iterator[str]:
     for one in findings.found.sources:
         if one.damage:
             yield f"The {one.kind} {one.path} is damaged, and may have had additional objects: {one.damage}"
@@ -303,7 +303,7 @@ def _lost_settings_warnings(findings: RecoveryFindings) -> Iterator[str]:
         return
     if findings.secrets is None:
         yield "The secrets of targets, the audit webhook and the certificate for clients need the old cluster key."
-    for name in referenced_files(setup.config):
+    for name in files_referenced_by_config(setup.config):
         if name not in files and not (findings.found.folder / name).exists():
             yield f"The settings refer to the file {name}, which is missing on this host."
     if setup.host not in ("", new := findings.shape.address):

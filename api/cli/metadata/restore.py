@@ -24,7 +24,7 @@ from api.cli.output import print_json, print_message
 from api.cli.printer import Printer
 from api.client.endpoint import cluster_directory
 from api.client.progress import escape_for_terminal
-from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk, restore_metadata_backup
+from api.host.admin.restore import FullRestore, RestoredContent, adopt_old_disk_after_restore, restore_metadata_backup
 from api.host.backup.opening import is_full_backup_destination
 from api.host.backup.verify_metadata import BackupContents, VerifiedAccessKey, print_lost_access_keys
 from api.host.owner import start_as_owner
@@ -246,7 +246,7 @@ def _print_metadata_restore_result(
 @json_option
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
-    config, node, done = adopt_old_disk(cluster_directory(directory), folder, name, owner)
+    config, node, done = adopt_old_disk_after_restore(cluster_directory(directory), folder, name, owner)
     if as_json:
         print_json({"name": node.name, "directory": node.directory, **msgspec.structs.asdict(done)})
         return

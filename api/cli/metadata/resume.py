@@ -8,7 +8,7 @@ from api.cli.options import dir_option, json_option, load_cluster_config, plan_o
 from api.cli.output import confirm, print_json, print_message
 from api.client.progress import escape_for_terminal
 from api.host.session import run_with_admin
-from api.operator.admin.check.resume import ResumePlan, apply_resume, plan_resume
+from api.operator.admin.check.resume import ResumePlan, plan_cluster_resume, resume_paused_cluster
 from api.operator.status.report import join_names
 
 
@@ -26,7 +26,7 @@ def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | N
     cluster.
     """
     config = load_cluster_config(directory)
-    found = run_with_admin(config, partial(plan_resume, checks=not force))
+    found = run_with_admin(config, partial(plan_cluster_resume, checks=not force))
     if found.work:
         (print_message if as_json else click.echo)(_describe_resume_plan(found))
     for warning in found.warnings:
@@ -35,7 +35,7 @@ def resume(plan: bool, force: bool, yes: bool, as_json: bool, directory: str | N
     if resumes := bool(found.work) and not plan:
         if not yes:
             confirm()
-        run_with_admin(config, partial(apply_resume, plan=found))
+        run_with_admin(config, partial(resume_paused_cluster, plan=found))
     if as_json:
         print_json({"resumed": resumes, "work": found.work, "warnings": found.warnings})
     else:

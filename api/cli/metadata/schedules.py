@@ -7,7 +7,7 @@ import click
 from api.cli.options import SelectedCluster, dir_option, load_cluster_config, uses_operator_port
 from api.cli.output import format_table, print_json, print_message
 from api.client.http import Client, decode
-from api.client.ports import find_remote_operator_access
+from api.client.ports import find_remote_operator_settings
 from api.client.progress import escape_for_terminal
 from api.host.backup.opening import TARGET_PREFIX, canonical_destination, is_bucket_destination
 from api.host.session import run_with_admin
@@ -16,12 +16,12 @@ from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.schema import ListedSchedule, ScheduleList
 from cluster.config import Config
 from cluster.errors import Refused
-from cluster.local.services import refuse_outside_sandbox
+from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.text import human_seconds
 from metaraft.protocol.commands.backups import BACKUP_INTERVAL_S_MAX, BackupSchedule, SetBackupSchedule
 
 
-def check_schedule(config: Config, text: str, every_s: int) -> None:
+def validate_backup_schedule(config: Config, text: str, every_s: int) -> None:
     """Check that the cluster would be able to run this backup schedule. Called before the first run; raises UsageError
     or Refused."""
     if every_s > BACKUP_INTERVAL_S_MAX:
@@ -30,12 +30,12 @@ def check_schedule(config: Config, text: str, every_s: int) -> None:
         advice = f"define the bucket with `trilith target add`, and give {TARGET_PREFIX}NAME"
         raise click.UsageError(f"scheduled backups cannot use the credentials in this shell's environment; {advice}")
     if not is_bucket_destination(text):
-        refuse_outside_sandbox(Path(config.home), Path(canonical_destination(text)))
+        refuse_folder_outside_sandbox(Path(config.home), Path(canonical_destination(text)))
     if not config.steward:
         raise Refused("NoSteward", "scheduled backups need a steward, and this cluster has none")
 
 
-def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> None:
+def set_backup_schedule(config: Config, destination: str, schedule: BackupSchedule) -> None:
     """Store a backup schedule in the cluster, and print a summary of it."""
 
     async def act(admin: Admin) -> bool:
@@ -51,7 +51,7 @@ def set_schedule(config: Config, destination: str, schedule: BackupSchedule) -> 
 @uses_operator_port
 def schedules(cluster: SelectedCluster, as_json: bool) -> None:
     """List the schedules of full backups."""
-    if remote := find_remote_operator_access(*cluster):
+    if remote := find_remote_operator_settings(*cluster):
         with Client(remote) as client:
             found = decode(client.call("GET", "/backups/schedules"), ScheduleList)
     else:

@@ -95,11 +95,11 @@ def _is_folder(location: RemotePath | str) -> bool:
     if isinstance(location, str):
         return os.path.isdir(location)
     with suppress_refused("AccessDenied"):
-        return str(location).endswith("/") or _is_non_empty(location)
+        return str(location).endswith("/") or _location_has_entries(location)
     return False
 
 
-def _is_non_empty(location: RemotePath | str) -> bool:
+def _location_has_entries(location: RemotePath | str) -> bool:
     if isinstance(location, str):
         return any(Path(location).glob("*"))
     with S3Client(location.access) as client:
@@ -114,7 +114,7 @@ def _is_non_empty(location: RemotePath | str) -> bool:
 @click.option("--remove", is_flag=True)
 def mirror(source: RemotePath | str, target: RemotePath | str, overwrite: bool, remove: bool) -> None:
     """Copy new and changed files from SOURCE to TARGET."""
-    if not overwrite and _is_non_empty(target):
+    if not overwrite and _location_has_entries(target):
         raise click.UsageError(
             "the mc in this image always replaces changed files, so a non-empty target needs --overwrite"
         )

@@ -14,7 +14,7 @@ import click
 from api.cli.commands import LISTED_COMMANDS, LazyCommand
 from api.cli.grammar import load_command
 from api.client.endpoint import ConnectionSettings, require_endpoint, validate_keys
-from api.migration.minio.server.settings import WELL_KNOWN_KEY, given_root_key
+from api.migration.minio.server.settings import WELL_KNOWN_KEY, root_key_from_environment
 from api.operator.minio.config.variables import MinioVariables
 from cluster.errors import Refused
 
@@ -58,7 +58,7 @@ def _resolve_alias(alias: str) -> ConnectionSettings | None:
     elif file.is_file():
         url, user, password = file.read_text().split("\n")[:3]
     elif alias == "local":
-        key = given_root_key(MinioVariables(os.environ)) or WELL_KNOWN_KEY
+        key = root_key_from_environment(MinioVariables(os.environ)) or WELL_KNOWN_KEY
         url, user, password = "http://localhost:9000", key.access_key, key.secret_key
     else:
         return None

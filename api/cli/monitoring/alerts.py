@@ -8,7 +8,7 @@ from api.cli.options import dir_option, load_cluster_config
 from api.operator.alerts.ledger import AlertChanges
 from api.operator.alerts.webhook import post_alert
 from cluster.errors import Refused
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 
 
 @click.group(cls=CommandGroup)
@@ -28,6 +28,6 @@ def send_test(directory: str | None) -> None:
     config = load_cluster_config(directory)
     if not config.alerts.webhook:
         raise Refused("BadConfig", "there is no webhook; `trilith settings set alerts.webhook=URL` sets one")
-    set_proxy(config.outbound)
+    apply_outbound_config(config.outbound)
     trio.run(post_alert, config, "test", AlertChanges({}, {}))
     click.echo("the webhook has accepted a test message")

@@ -21,18 +21,18 @@ from api.cli.grammar import CommandGroup
 from api.cli.monitoring.dashboard import build_grafana_dashboard as build_dashboard
 from api.cli.options import dir_option, load_cluster_config
 from api.cli.output import print_json, print_message
-from api.client.endpoint import existing_cluster_directory, find_access
+from api.client.endpoint import existing_cluster_directory, find_connection_settings
 from api.client.http import Client, decode
-from api.operator.metrics.token import PREFIX, derived_tokens
+from api.operator.metrics.token import PREFIX, derive_metrics_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import Config
 from cluster.disk import write_file
 from cluster.errors import Unavailable
-from cluster.identity import make_token, read_token, uses_tcp
+from cluster.identity import any_node_uses_tcp, make_token_file, read_token
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.public import CA_CERTIFICATE, has_own_client_facing_ca
-from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
+from cluster.ports import format_listen_address, is_loopback, listens_on_all_addresses, parse_listen_address
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
 
@@ -79,13 +79,13 @@ def scrape_config(directory: str | None) -> None:
     token = config.path(config.metrics.token_file)
     is_common = _ensure_metrics_token(config, token)
     targets = _scrape_targets(folder, config, running.netloc)
-    if not is_common and len({parse_listen(target)[0] for target in targets}) > 1:
+    if not is_common and len({parse_listen_address(target)[0] for target in targets}) > 1:
         print_message(
             f"{token} is valid only on hosts that have this file; for a token that all hosts accept, "
             "delete the file and run this command again"
         )
     tls = config.path(config.identity.tls)
-    is_public = config.s3.public_operator and not is_loopback(parse_listen(targets[0])[0])
+    is_public = config.s3.public_operator and not is_loopback(parse_listen_address(targets[0])[0])
     tls_lines = (
         "    tls_config:",
         f"      ca_file: {json.dumps(str(config.display_path(config.identity.tls) / CA_CERTIFICATE))}",
@@ -113,17 +113,17 @@ def _ensure_metrics_token(config: Config, file: Path) -> bool:
     try:
         found = read_token(file)
     except FileNotFoundError:
-        if uses_tcp(config):
-            write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
+        if any_node_uses_tcp(config):
+            write_file(file, f"{derive_metrics_tokens(config)[0]}\n".encode(), 0o600)
         # A cluster without TCP has only one host, so use a random token, which stays valid when the cluster key is
         # replaced.
         else:
-            make_token(file)
+            make_token_file(file)
         print_message(f"created {shown}; Prometheus needs this file")
-        return uses_tcp(config)
+        return any_node_uses_tcp(config)
     if not found.startswith(PREFIX):
         return False
-    if found != (current := derived_tokens(config)[0]):
+    if found != (current := derive_metrics_tokens(config)[0]):
         # Overwrite the file in place, because its group and mode may have been set for Prometheus.
         file.write_text(f"{current}\n", "ascii")
         print_message(
@@ -134,7 +134,7 @@ def _ensure_metrics_token(config: Config, file: Path) -> bool:
 
 def _scrape_targets(folder: Path, config: Config, running: str) -> list[str]:
     """Return the addresses of all operator ports. Print a warning if Prometheus may be unable to reach one of them."""
-    host, port = parse_listen(running)
+    host, port = parse_listen_address(running)
     is_open = listens_on_all_addresses(port)
     targets = find_scrape_targets(config, _fetch_members_and_disks(folder), running, is_open=is_open)
     how = _OPEN_OPERATOR_PORT_HINT.format(port=port)
@@ -142,7 +142,7 @@ def _scrape_targets(folder: Path, config: Config, running: str) -> list[str]:
         print_message(
             f"the operator port of this host listens on loopback only ({running}). To open it to other hosts, {how}"
         )
-    if closed := unreachable_targets(targets[1:]):
+    if closed := unreachable_scrape_targets(targets[1:]):
         print_message(
             f"no connection to {', '.join(closed)}: the API is down, behind a firewall, or listens on loopback only. "
             f"To open it, on that host {how}"
@@ -154,18 +154,18 @@ def _fetch_members_and_disks(folder: Path) -> list[Node]:
     """Return the members and disks from the cluster status, with their hosts. Print a warning if the list may be
     incomplete."""
     try:
-        with Client(find_access(str(folder), None, operator=True)) as client:
+        with Client(find_connection_settings(str(folder), None, operator=True)) as client:
             facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except Unavailable as error:
         print_message(f"hosts may be missing, because the API of this host does not respond: {error.message}")
         return []
     nodes: list[Node] = [*facts.members, *facts.chunkds]
-    if node_hosts(nodes) and not all(node.host for node in facts.chunkds):
+    if distinct_hosts_of_nodes(nodes) and not all(node.host for node in facts.chunkds):
         print_message("hosts may be missing, because the address of a disk is not known; see `trilith status`")
     return nodes
 
 
-def node_hosts(nodes: Collection[Node]) -> list[str]:
+def distinct_hosts_of_nodes(nodes: Collection[Node]) -> list[str]:
     """Return the sorted, distinct hosts of the nodes, without loopback addresses."""
     return sorted({node.host for node in nodes if node.host and not is_loopback(node.host)})
 
@@ -176,12 +176,12 @@ def find_scrape_targets(config: Config, nodes: Collection[Node], running: str, *
     `running` is the address at which this host reaches its own operator port. `is_open` means that this port listens on
     all addresses.
     """
-    host, port = parse_listen(running)
-    own = [name for name in node_hosts(nodes) if is_this_host(name)]
+    host, port = parse_listen_address(running)
+    own = [name for name in distinct_hosts_of_nodes(nodes) if is_this_host(name)]
     others = _other_operator_addresses(config, nodes, own, port)
     if is_loopback(host) and (is_open or others):
         host = own[0] if own else _host_name() if is_open else host
-    return list(dict.fromkeys([join_listen(host, port), *others]))
+    return list(dict.fromkeys([format_listen_address(host, port), *others]))
 
 
 def _other_operator_addresses(config: Config, nodes: Collection[Node], own: Collection[str], port: int) -> list[str]:
@@ -192,14 +192,14 @@ def _other_operator_addresses(config: Config, nodes: Collection[Node], own: Coll
             # Skip this host's running API process: its address is already known, and its port may have been picked at
             # startup.
             continue
-        host, its_port = parse_listen(api.operator_listen)
+        host, its_port = parse_listen_address(api.operator_listen)
         if host in _WILDCARD_ADDRESSES or (is_loopback(host) and api not in local.api):
             host = next(iter(own), api.host) if api in local.api else api.host
         if is_loopback(host) and api not in local.api:
             is_complete = False  # cluster.toml does not say which host runs this API process
         else:
-            found.append(join_listen(host, its_port))
-    hosts = set(node_hosts(nodes))
+            found.append(format_listen_address(host, its_port))
+    hosts = set(distinct_hosts_of_nodes(nodes))
     if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
         # The cluster was set up by hand, so cluster.toml lists all of its original API processes. Any other host has an
         # API process only if that host joined later.
@@ -207,8 +207,8 @@ def _other_operator_addresses(config: Config, nodes: Collection[Node], own: Coll
         configured = {node.name for node in config.chunkd}
         hosts &= {node.host for node in chunkds if node.name not in configured}
         hosts -= {node.host for node in chunkds if node.name in configured}
-    named = {parse_listen(target)[0] for target in found}
-    return found + [join_listen(host, port) for host in sorted(hosts.difference(own, named))]
+    named = {parse_listen_address(target)[0] for target in found}
+    return found + [format_listen_address(host, port) for host in sorted(hosts.difference(own, named))]
 
 
 def _host_name() -> str:
@@ -221,7 +221,7 @@ def _host_name() -> str:
     return "127.0.0.1"
 
 
-def unreachable_targets(targets: list[str]) -> list[str]:
+def unreachable_scrape_targets(targets: list[str]) -> list[str]:
     """Return the scrape targets to which this host cannot connect."""
     with ThreadPoolExecutor(32) as pool:
         return [
@@ -233,7 +233,7 @@ def unreachable_targets(targets: list[str]) -> list[str]:
 
 def _accepts_connection(target: str) -> bool:
     try:
-        socket.create_connection(parse_listen(target), _CONNECT_TIMEOUT_S).close()
+        socket.create_connection(parse_listen_address(target), _CONNECT_TIMEOUT_S).close()
     except (OSError, UnicodeError):
         return False
     return True

@@ -190,11 +190,11 @@ def build_grafana_dashboard() -> dict[str, Any]:
                 },
             ]
         },
-        "panels": [{"id": number, **panel} for number, panel in enumerate(_laid_out_panels(), 1)],
+        "panels": [{"id": number, **panel} for number, panel in enumerate(_panels_with_grid_positions(), 1)],
     }
 
 
-def _laid_out_panels() -> Iterator[dict[str, Any]]:
+def _panels_with_grid_positions() -> Iterator[dict[str, Any]]:
     top = 0
     for title, panels in ROWS.items():
         yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": top, "w": _COLUMNS, "h": 1}}

@@ -10,9 +10,9 @@ import msgspec
 from api.cli.options import TEXT, SelectedCluster, uses_operator_port
 from api.cli.output import print_message
 from api.cli.times import TIME_EXAMPLES, parse_time_and_print_interpretation
-from api.client.endpoint import existing_cluster_directory, find_remote_access
+from api.client.endpoint import existing_cluster_directory, find_remote_connection_settings
 from api.client.http import Client, decode
-from api.client.ports import find_operator_access
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.runtime.http.timestamps import iso_time
 from cluster.config import FILE_NAME, Config, load
@@ -90,13 +90,13 @@ def read_logs(cluster: SelectedCluster, wanted: LogFilter, host: str = "") -> Lo
     try:
         return _fetch_log_page(cluster, wanted, host=host)
     except Unavailable as error:
-        if host or (config := local_config(cluster)) is None:
+        if host or (config := load_config_if_local_cluster(cluster)) is None:
             raise
         found = search_logs(config, wanted)
         return LogPage(found.lines, found.more, [f"any other hosts: {error.message}", *found.unreadable])
 
 
-def local_config(cluster: SelectedCluster) -> Config | None:
+def load_config_if_local_cluster(cluster: SelectedCluster) -> Config | None:
     """Return the cluster's configuration if the command uses a cluster folder on this host, or None for a remote
     cluster.
 
@@ -104,7 +104,7 @@ def local_config(cluster: SelectedCluster) -> Config | None:
     """
     return (
         None
-        if find_remote_access(*cluster, operator=True)
+        if find_remote_connection_settings(*cluster, operator=True)
         else load(existing_cluster_directory(cluster.directory) / FILE_NAME)
     )
 
@@ -130,5 +130,5 @@ def _fetch_log_page(cluster: SelectedCluster, wanted: LogFilter, **query: str) -
     query |= {"process": wanted.process, "level": wanted.level, "text": wanted.text, "limit": str(wanted.limit)}
     query |= {"written_after": wanted.since and f"{wanted.since}Z", "requests": "true" * wanted.requests}
     query["audit"] = "true" * wanted.audit
-    with Client(find_operator_access(*cluster)) as client:
+    with Client(find_operator_port_settings(*cluster)) as client:
         return decode(client.call("GET", "/logs", query={name: one for name, one in query.items() if one}), LogPage)

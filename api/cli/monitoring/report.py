@@ -20,7 +20,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.monitoring.logs import format_log_line, local_config, read_logs
+from api.cli.monitoring.logs import format_log_line, load_config_if_local_cluster, read_logs
 from api.cli.options import SelectedCluster, dir_option, endpoint_option
 from api.cli.output import print_message
 from cluster.errors import TrilithError
@@ -74,7 +74,7 @@ class ReportCollector:
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
         self._cluster = SelectedCluster(directory, endpoint)
-        self._config = local_config(self._cluster)
+        self._config = load_config_if_local_cluster(self._cluster)
         self._missing: list[str] = []
 
     def collect(self) -> tuple[str, list[str]]:

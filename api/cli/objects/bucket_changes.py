@@ -8,9 +8,9 @@ import click
 import msgspec
 
 from api.cli.bucket_snapshots import settings
-from api.cli.objects.bucket_encryption import default_encryption_options, set_encryption
-from api.cli.objects.caching import caching_options, set_caching
-from api.cli.objects.compression import compression_options, set_compression
+from api.cli.objects.bucket_encryption import default_encryption_options, set_bucket_encryption
+from api.cli.objects.caching import caching_options, set_bucket_caching
+from api.cli.objects.compression import compression_options, set_bucket_compression
 from api.cli.objects.rewrites import encrypt_existing, object_rewrite_options
 from api.cli.objects.watch import set_change_feed
 from api.cli.quotas import quota_options, quota_request_fields, rate_limit_options, rate_limit_request_fields
@@ -106,7 +106,7 @@ class BucketChanges:
             raise click.UsageError("give either --no-compress or --compress-encrypted, not both")
 
     @property
-    def scheme(self) -> dict[str, object]:
+    def redundancy_request_fields(self) -> dict[str, object]:
         """The request fields for --copies or --coded. Empty if neither option is given."""
         return {name: value for name, value in (("copies", self.copies), ("coded", self.coded)) if value is not None}
 
@@ -124,7 +124,7 @@ class BucketChanges:
         if limits := quota_request_fields(self.quota, self.quota_objects):
             found |= put("quota", limits)
         if self.encrypt is not None:
-            found["encryption"] = set_encryption(client, bucket, encrypt=self.encrypt, key=self.key)
+            found["encryption"] = set_bucket_encryption(client, bucket, encrypt=self.encrypt, key=self.key)
         if self.access is not None:
             found |= put("access", {"access": self.access})
         if self.versioned is not None:
@@ -133,16 +133,16 @@ class BucketChanges:
             client, bucket, self.history, settings.build_schedules(self.every, self.keep)
         )
         if (self.cache_control, self.edge_responses) != (None, None):
-            caching = set_caching(client, bucket, self.cache_control, edge_responses=self.edge_responses)
+            caching = set_bucket_caching(client, bucket, self.cache_control, edge_responses=self.edge_responses)
             found["caching"] = msgspec.to_builtins(caching)
         if self.feed is not None:
             found["feed"] = msgspec.to_builtins(set_change_feed(client, bucket, on=self.feed))
-        if self.scheme:
-            found |= put("copies", self.scheme)
+        if self.redundancy_request_fields:
+            found |= put("copies", self.redundancy_request_fields)
         # Set compression and encryption of existing objects after the replication scheme, so that each object is
         # rewritten only once.
         if self.sets_compression:
-            found["compression"] = set_compression(
+            found["compression"] = set_bucket_compression(
                 client, bucket, compress=self.compress, encrypted=self.compress_encrypted, existing=self.existing
             )
         if self.existing and self.encrypt:

@@ -21,7 +21,7 @@ def default_encryption_options[**P, R](function: Callable[P, R]) -> Callable[P, 
     return encrypt(key(function))
 
 
-def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
+def set_bucket_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
     """Set the default encryption of a bucket, and return the new setting. Without a `key`, a bucket that already
     encrypts keeps its current key."""
     path = f"{bucket_path(bucket)}/encryption"
@@ -40,7 +40,7 @@ def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | Non
     return found
 
 
-def describe_encryption(found: dict[str, Any]) -> str:
+def describe_bucket_encryption(found: dict[str, Any]) -> str:
     """Format a bucket's default encryption as one line."""
     line = "no encryption" if found["mode"] is None else f"encryption {found['mode']}"
     if found["mode"] == "SSE-KMS":

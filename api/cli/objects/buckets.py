@@ -8,18 +8,18 @@ import click
 import msgspec
 
 from api.cli.bucket_snapshots import settings
-from api.cli.bucket_snapshots.removal import check_may_remove_snapshots, remove_with_snapshots
+from api.cli.bucket_snapshots.removal import check_may_remove_snapshots, remove_bucket_with_snapshots
 from api.cli.grammar import command_variant
 from api.cli.objects.bucket_changes import BucketChanges, bucket_setting_options
-from api.cli.objects.bucket_encryption import describe_encryption
-from api.cli.objects.caching import describe_caching
-from api.cli.objects.compression import describe_compression
+from api.cli.objects.bucket_encryption import describe_bucket_encryption
+from api.cli.objects.caching import describe_caching_settings
+from api.cli.objects.compression import describe_compression_setting
 from api.cli.objects.rewrites import describe_rewrite_progress, print_rewrite_plan
 from api.cli.objects.watch import describe_feed
 from api.cli.options import BUCKET, SelectedCluster, bypass_option, uses_object_port
 from api.cli.output import SkippedObjects, print_json, print_message
 from api.cli.quotas import describe_quota, describe_rate_limits
-from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import listings, multipart, names
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
@@ -58,20 +58,20 @@ def mb(bucket: str, plan: bool, cluster: SelectedCluster, as_json: bool, **optio
     changes = BucketChanges(**options)
     if plan:
         with cluster.client() as client:
-            query = {name: str(value) for name, value in changes.scheme.items()}
+            query = {name: str(value) for name, value in changes.redundancy_request_fields.items()}
             client.call("GET", f"{bucket_path(check_bucket_name(bucket))}/plan", query=query).body()
         print_message("note: --plan checks only the name, the permission to create the bucket, --copies and --coded")
         text = f"{escape_for_terminal(bucket)}: nothing was changed; a new bucket has no objects to rewrite"
         print_json({"bucket": bucket, "versions": 0, "bytes": 0}) if as_json else click.echo(text)
         return
     with cluster.client() as client:
-        path, scheme = bucket_path(bucket), changes.scheme
+        path, scheme = bucket_path(bucket), changes.redundancy_request_fields
         made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
         found = _configure_new_bucket(
             client, bucket, replace(changes, copies=None, coded=None, versioned=changes.versioned or None)
         )
     coding = f", erasure-coded {made['coded']}" if "coded" in made else ""
-    print_json(made | found) if as_json else _print_changes(f"made {bucket}{coding}", found)
+    print_json(made | found) if as_json else _print_changed_bucket_settings(f"made {bucket}{coding}", found)
 
 
 def _configure_new_bucket(client: Client, bucket: str, changes: BucketChanges) -> dict[str, Any]:
@@ -114,9 +114,11 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
             raise Refused("BucketNotEmpty", f"the bucket {bucket!r} {reason}")
         if keeps_past:
             check_may_remove_snapshots(client, bucket)
-        removed = _empty_bucket(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
+        removed = _delete_bucket_contents(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
         if not locked.errors:
-            remove_with_snapshots(client, bucket) if keeps_past else client.call("DELETE", bucket_path(bucket)).body()
+            remove_bucket_with_snapshots(client, bucket) if keeps_past else client.call(
+                "DELETE", bucket_path(bucket)
+            ).body()
     if as_json:
         print_json(
             {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
@@ -125,10 +127,10 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
         click.echo(
             f"removed {plural(removed, 'version')}" if locked.errors else f"removed {escape_for_terminal(bucket)}"
         )
-    locked.exit_if_any()
+    locked.exit_if_any_skipped()
 
 
-def _empty_bucket(client: Client, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:
+def _delete_bucket_contents(client: Client, bucket: names.Name, locked: SkippedObjects, *, bypass: bool) -> int:
     """Delete everything in a bucket that is not locked. Return the number of deleted versions, not counting delete
     markers."""
     kept: set[str] = set()
@@ -151,7 +153,7 @@ def _empty_bucket(client: Client, bucket: names.Name, locked: SkippedObjects, *,
 
 
 @click.command()
-@click.argument("name", default="", shell_complete=complete_name)
+@click.argument("name", default="", shell_complete=complete_object_name)
 @click.option(
     "-r", "--recursive", is_flag=True, help="List all keys below the prefix, instead of grouping them into folders."
 )
@@ -264,18 +266,18 @@ def show_bucket(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     click.echo(f"{escape_for_terminal(name)}  {plural(found['objects'], 'object')}  {human_bytes(found['bytes'])}")
     _print_quotas(found)
     _print_redundancy(found)
-    _print_compression(found)
+    _print_compression_setting(found)
     click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
     for line in settings.describe_snapshots(msgspec.convert(found["past"], Past)) if "past" in found else ():
         click.echo(f"  {line}")
     _print_change_feed_setting(found)
-    _print_caching(found)
+    _print_caching_settings(found)
     if "encryption" in found:
-        click.echo(f"  {describe_encryption(found['encryption'])}")
+        click.echo(f"  {describe_bucket_encryption(found['encryption'])}")
     if "lock" in found:
         click.echo(f"  {describe_object_lock(found['lock'])}")
     if "access" in found:
-        _print_access(found)
+        _print_bucket_access_mode(found)
 
 
 def _fetch_setting_if_allowed(client: Client, path: str) -> dict[str, Any]:
@@ -314,36 +316,36 @@ def set_bucket(name: str, plan: bool, cluster: SelectedCluster, as_json: bool, *
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     with cluster.client() as client:
         if plan:
-            query = {**changes.scheme, "encrypt": "true" if changes.existing else None}
+            query = {**changes.redundancy_request_fields, "encrypt": "true" if changes.existing else None}
             print_rewrite_plan(client, name, query, as_json=as_json)
             return
         found = changes.apply(client, name)
-    print_json({"bucket": name, **found}) if as_json else _print_changes(name, found)
+    print_json({"bucket": name, **found}) if as_json else _print_changed_bucket_settings(name, found)
 
 
-def _print_changes(title: str, found: dict[str, Any]) -> None:
+def _print_changed_bucket_settings(title: str, found: dict[str, Any]) -> None:
     click.echo(escape_for_terminal(title))
     if found.get("quotas") == []:
         click.echo("  no quota")
     _print_quotas(found)
     if "versioning" in found:
         click.echo(f"  versioning {escape_for_terminal(found['versioning'])}")
-    for line in settings.describe_changes(found):
+    for line in settings.describe_snapshot_setting_changes(found):
         click.echo(f"  {line}")
     _print_change_feed_setting(found)
-    _print_caching(found)
+    _print_caching_settings(found)
     if "encryption" in found:
-        click.echo(f"  {describe_encryption(found['encryption'])}")
+        click.echo(f"  {describe_bucket_encryption(found['encryption'])}")
     if "access" in found:
-        _print_access(found)
+        _print_bucket_access_mode(found)
     if "copies" in found:
         _print_redundancy(found)
-    _print_compression(found)
+    _print_compression_setting(found)
 
 
-def _print_compression(found: dict[str, Any]) -> None:
+def _print_compression_setting(found: dict[str, Any]) -> None:
     if "compression" in found or "compressed_bytes" in found:
-        click.echo(f"  {describe_compression(found)}")
+        click.echo(f"  {describe_compression_setting(found)}")
 
 
 def _print_change_feed_setting(found: dict[str, Any]) -> None:
@@ -351,9 +353,9 @@ def _print_change_feed_setting(found: dict[str, Any]) -> None:
         click.echo(f"  {describe_feed(msgspec.convert(found['feed'], BucketFeed))}")
 
 
-def _print_caching(found: dict[str, Any]) -> None:
+def _print_caching_settings(found: dict[str, Any]) -> None:
     if "caching" in found:
-        click.echo(f"  {describe_caching(msgspec.convert(found['caching'], BucketCaching))}")
+        click.echo(f"  {describe_caching_settings(msgspec.convert(found['caching'], BucketCaching))}")
 
 
 def _print_quotas(found: dict[str, Any]) -> None:
@@ -363,7 +365,7 @@ def _print_quotas(found: dict[str, Any]) -> None:
         click.echo(f"  {describe_rate_limits(msgspec.convert(found['limits'], RateLimits))}")
 
 
-def _print_access(found: dict[str, Any]) -> None:
+def _print_bucket_access_mode(found: dict[str, Any]) -> None:
     others = found["other_statements"]
     suffix = f", and {plural(others, 'other statement')} in its policy (`trilith policy show`)" if others else ""
     mode, exposures = found["access"], found.get("still_public", ())

@@ -28,7 +28,7 @@ def caching_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return default(edges(function))
 
 
-def set_caching(
+def set_bucket_caching(
     client: Client, bucket: str, cache_control: str | None = None, *, edge_responses: bool | None = None
 ) -> BucketCaching:
     """Update a bucket's caching settings; None leaves a setting unchanged. Every call also makes the edges discard
@@ -37,7 +37,7 @@ def set_caching(
     return decode(client.send_json("PUT", f"{bucket_path(bucket)}/caching", body), BucketCaching)
 
 
-def describe_caching(found: BucketCaching) -> str:
+def describe_caching_settings(found: BucketCaching) -> str:
     """Format a bucket's caching settings as one line."""
     default = f"default Cache-Control {found.cache_control}" if found.cache_control else "no default Cache-Control"
     edges = (

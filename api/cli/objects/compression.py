@@ -31,7 +31,7 @@ def compression_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return compress(encrypted(function))
 
 
-def set_compression(
+def set_bucket_compression(
     client: Client, bucket: str, *, compress: bool | None, encrypted: bool | None, existing: bool
 ) -> dict[str, Any]:
     """Update a bucket's compression, and return the new setting. None leaves a field unchanged.
@@ -49,7 +49,7 @@ def set_compression(
     return found
 
 
-def describe_compression(found: dict[str, Any]) -> str:
+def describe_compression_setting(found: dict[str, Any]) -> str:
     """Format a bucket's compression setting and the space that it saves as one line."""
     setting = msgspec.convert(found.get("compression", {"compress": False}), BucketCompression)
     line = f"{'' if setting.compress else 'no '}compression of new {'and existing ' * setting.existing}objects"

@@ -18,7 +18,7 @@ from api.cli.objects.objects import (
     class_option,
     download,
     print_results_on_exit,
-    require_objects_below,
+    require_objects_below_prefix,
     upload,
 )
 from api.cli.options import (
@@ -29,7 +29,7 @@ from api.cli.options import (
     warn,
 )
 from api.cli.output import print_json, print_message
-from api.cli.shell.names import complete_name_or_file
+from api.cli.shell.names import complete_object_or_file_name
 from api.client import listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption_support
 from api.client.endpoint import ConnectionSettings
@@ -45,8 +45,8 @@ _MISSING_BUCKET_CODES = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 
 
 @click.command()
-@click.argument("source", shell_complete=complete_name_or_file)
-@click.argument("target", shell_complete=complete_name_or_file)
+@click.argument("source", shell_complete=complete_object_or_file_name)
+@click.argument("target", shell_complete=complete_object_or_file_name)
 @click.option("-r", "--recursive", is_flag=True, help="Copy everything below SOURCE to TARGET.")
 @version_option("Copy this version of SOURCE instead of the current one.")
 @class_option
@@ -90,7 +90,7 @@ def cp(
     refuse_version_with_recursive(version, recursive=recursive)
     plain = access_with_encryption_and_storage_class(cluster, {})
     with Client(plain) as client:
-        direction = _copy_direction(client, source, target, recursive=recursive)
+        direction = _determine_copy_direction(client, source, target, recursive=recursive)
     access = access_with_encryption_and_storage_class(cluster, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
     if direction == "upload":
@@ -113,7 +113,7 @@ def cp(
             )
 
 
-def _copy_direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
+def _determine_copy_direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
     """Decide whether the arguments mean an upload, a download or a copy inside the store.
 
     Raises click.UsageError if both are files, and Refused (NoSuchBucket) if the source is neither a file nor a bucket.
@@ -220,7 +220,7 @@ def _copy_inside_store(
         if recursive:
             pairs += _recursive_copy_pairs(client, names.parse_name(source), names.parse_name(target))
             if not pairs:
-                require_objects_below(client, names.parse_name(source))
+                require_objects_below_prefix(client, names.parse_name(source))
         else:
             pairs.append(
                 (names.parse_name_with_key(source, version), names.copy_destination(names.parse_name(target), source))

@@ -38,11 +38,11 @@ class SyncedFileCache:
         # Files changed after this time get no cached fingerprint. The time is computed once, before any file is read.
         self._settled_s = time.time() - UNCHANGED_S_MIN
 
-    def is_unchanged(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
+    def file_still_matches_object(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
         """Return whether an earlier run found the file identical to this object, and neither has changed since."""
         return _fingerprint(file_stat, key, etag) in self.known
 
-    def record_identical(self, file_stat: os.stat_result, key: str, etag: str) -> None:
+    def record_file_matches_object(self, file_stat: os.stat_result, key: str, etag: str) -> None:
         """Record that a file is identical to an object. `file_stat` must be the file's status from before it was
         read."""
         if 0 < file_stat.st_ctime < self._settled_s:  # ctime is 0 on Windows for FAT, which has no change time

@@ -6,7 +6,7 @@ import msgspec
 from api.cli.grammar import CommandGroup
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message
-from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import names
 from api.client.http import Client
 from api.client.inventory import find_inventory, inventory_path, list_inventories, run_inventory_report
@@ -58,8 +58,8 @@ def show(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
 
 
 @inventory.command(short_help="Add or replace an inventory.")
-@click.argument("source", metavar="BUCKET[/PREFIX]", type=TEXT, shell_complete=complete_name)
-@click.argument("destination", metavar="DESTINATION[/PREFIX]", type=TEXT, shell_complete=complete_name)
+@click.argument("source", metavar="BUCKET[/PREFIX]", type=TEXT, shell_complete=complete_object_name)
+@click.argument("destination", metavar="DESTINATION[/PREFIX]", type=TEXT, shell_complete=complete_object_name)
 @_id_argument
 @click.option("--frequency", type=_FREQUENCY, default="daily", show_default=True, help=_FREQUENCY_HELP)
 @click.option("--versions", is_flag=True, help="List all versions and delete markers.")

@@ -19,9 +19,9 @@ from api.cli.options import (
     TEXT,
     SelectedCluster,
     SizeType,
-    read_document,
+    apply_option_decorators,
+    read_json_or_xml_file,
     uses_object_port,
-    with_options,
     yes_option,
 )
 from api.cli.output import confirm, print_json, print_message
@@ -124,7 +124,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
             help="Name of the rule (default: derived from its conditions).",
         ),
     )
-    return with_options(function, options)
+    return apply_option_decorators(function, options)
 
 
 @click.group(cls=CommandGroup, old_names={"show": "list", "add": "set"})
@@ -342,7 +342,7 @@ def _rules_from_arguments(file: str | None, **options: Any) -> Configuration | R
         return _rule_from_options(**options) if has_options else None
     if has_options:
         raise click.UsageError("give either a FILE or the options of one rule, not both")
-    return parse_lifecycle_file(read_document(file, "lifecycle rules"))
+    return parse_lifecycle_file(read_json_or_xml_file(file, "lifecycle rules"))
 
 
 def parse_lifecycle_file(raw: bytes) -> Configuration:
@@ -389,7 +389,7 @@ def _rule_from_options(
     single = Filter(scope.prefix, next(iter(scope.tags), None), larger_than, smaller_than)
     return Rule(
         id=rule_id or _default_rule_name(scope, to),
-        filter=Filter(and_=scope) if len(list(_describe_conditions(scope))) > 1 else single,
+        filter=Filter(and_=scope) if len(list(_describe_rule_conditions(scope))) > 1 else single,
         status="Enabled",
         expiration=None if expiration == Expiration() else expiration,
         noncurrent_version_expiration=None if noncurrent == NoncurrentExpiration() else noncurrent,
@@ -409,10 +409,10 @@ def _rule_from_options(
 def _default_rule_name(scope: And, to: str | None = None) -> str:
     """Build the default name of a rule from its conditions. The name includes the target storage class, so that a
     transition rule does not replace an expiration rule."""
-    return (" ".join(_describe_conditions(scope)) or "all") + (f" to {to}" if to else "")
+    return (" ".join(_describe_rule_conditions(scope)) or "all") + (f" to {to}" if to else "")
 
 
-def _describe_conditions(scope: And) -> Iterator[str]:
+def _describe_rule_conditions(scope: And) -> Iterator[str]:
     if scope.prefix:
         yield f"{scope.prefix}*"
     yield from (f"{tag.key}={tag.value}" for tag in scope.tags)
@@ -422,7 +422,7 @@ def _describe_conditions(scope: And) -> Iterator[str]:
         yield f"<{scope.object_size_less_than}B"
 
 
-def _describe_actions(rule: Rule) -> Iterator[str]:
+def _describe_rule_actions(rule: Rule) -> Iterator[str]:
     expiration, noncurrent = rule.expiration or Expiration(), rule.noncurrent_version_expiration
     for move in rule.transitions:
         when = f"from {move.date[:10]} on" if move.date else f"after {_count_with_noun(move.days or 0, 'day')}"
@@ -449,7 +449,8 @@ def _describe_rule(rule: Rule) -> str:
     is_named = rule.id not in (_default_rule_name(rule.scope, to) for to in (None, *rule.transition_classes))
     notes = itertools.compress((f"for {scope}", "disabled"), (is_named, rule.status == "Disabled"))
     return escape_for_terminal(
-        f"{rule.id}{''.join(f' ({remark})' for remark in notes)}: {'; '.join(_describe_actions(rule)) or 'nothing'}"
+        f"{rule.id}{''.join(f' ({remark})' for remark in notes)}: "
+        f"{'; '.join(_describe_rule_actions(rule)) or 'nothing'}"
     )
 
 

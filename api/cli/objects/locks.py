@@ -18,7 +18,7 @@ from api.cli.options import (
     yes_option,
 )
 from api.cli.output import SkippedObjects, confirm, print_json, print_message
-from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.shell.names import complete_bucket, complete_object_name
 from api.cli.times import parse_future_time_option
 from api.client import listings, names, objects
 from api.client.http import Client, decode
@@ -89,7 +89,7 @@ def enable(
 
 
 @lock.command()
-@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @_version_option
 @uses_object_port
 def show(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
@@ -117,7 +117,7 @@ def show(name: str, version: str | None, cluster: SelectedCluster, as_json: bool
 
 
 @lock.command("set")
-@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_object_name)
 @_days_option
 @_years_option
 @click.option(
@@ -148,7 +148,7 @@ def set_retention(
     where, mode = parse_object_or_prefix(name, version, recursive=recursive), _retention_mode(compliance)
     period = DefaultRetention(mode, days or 0, years or 0)
     until_ms = (
-        period.retention_from(int(time.time()) * 1000).until_ms
+        period.retention_starting_at_time(int(time.time()) * 1000).until_ms
         if until is None
         else parse_future_time_option("--until", until)
     )
@@ -167,7 +167,7 @@ def set_retention(
 
 
 @lock.command()
-@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @bypass_option
 @_recursive_option
 @_version_option
@@ -204,7 +204,7 @@ def clear(
 
 def _add_legal_hold_command(command_name: str, method: str, done: str, text: str) -> None:
     @lock.command(command_name, help=text)
-    @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+    @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_object_name)
     @_recursive_option
     @_version_option
     @uses_object_port
@@ -244,7 +244,7 @@ def _apply_lock_change_to_versions(
     """Apply `change` to one version, or with `recursive` to all versions below a prefix. In a recursive run, a locked
     version does not stop the others."""
     changed, skipped = 0, SkippedObjects("could not be changed")
-    for one in _versions_below(client, where) if recursive else (where,):
+    for one in _versions_below_prefix(client, where) if recursive else (where,):
         try:
             change(client, one)
             changed += 1
@@ -256,10 +256,10 @@ def _apply_lock_change_to_versions(
         print_json({"changed": changed, "failed": skipped.as_json()})
     else:
         click.echo(f"{done} {plural(changed, 'version') if recursive else escape_for_terminal(str(where))}")
-    skipped.exit_if_any()
+    skipped.exit_if_any_skipped()
 
 
-def _versions_below(client: Client, prefix: names.Name) -> Iterator[names.Name]:
+def _versions_below_prefix(client: Client, prefix: names.Name) -> Iterator[names.Name]:
     for page in listings.list_version_pages(client, prefix):
         yield from (
             names.Name(prefix.bucket, one.key, one.version_id) for one in page.versions if not one.delete_marker

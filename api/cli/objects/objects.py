@@ -21,10 +21,10 @@ from api.cli.options import (
     warn,
 )
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
-from api.cli.shell.names import complete_file, complete_name
+from api.cli.shell.names import complete_file, complete_object_name
 from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.encryption import require_encryption_support
-from api.client.endpoint import ConnectionSettings, find_access
+from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client
 from api.client.name_collisions import NameCollisionGuard
 from api.client.progress import escape_for_terminal
@@ -46,7 +46,7 @@ class_option = click.option(
 
 @click.command()
 @click.argument("source", shell_complete=complete_file)
-@click.argument("target", shell_complete=complete_name)
+@click.argument("target", shell_complete=complete_object_name)
 @click.option("-r", "--recursive", is_flag=True, help="Upload the folder SOURCE to the prefix TARGET.")
 @click.option("--content-type", help="Content type of the object (default: guessed from the file name).")
 @click.option(
@@ -125,12 +125,12 @@ def upload(
         if source == "-":
             name = names.parse_name_with_key(target)
             stored.append(
-                objects.put_stream(
+                objects.upload_standard_input(
                     client, name, progress, headers | kept.encryption_headers(name if keeps_encryption else None)
                 )
             )
         elif recursive:
-            files, _ = files_below(Path(source), names.parse_name(target), skipped)
+            files, _ = list_files_to_upload(Path(source), names.parse_name(target), skipped)
             find_stored = comparison.make_object_lookup(client, names.parse_name(target))
             for file, name in files:
                 entry = find_stored(name)
@@ -152,14 +152,16 @@ def upload(
         )
     elif equal:
         print_message(f"skipped, because already stored: {len(equal)}")
-    skipped.exit_if_any()
+    skipped.exit_if_any_skipped()
 
 
 def access_with_encryption_and_storage_class(
     cluster: SelectedCluster, encryption: dict[str, str], storage_class: str = ""
 ) -> ConnectionSettings:
     """Return the cluster's endpoint and credentials, with the encryption headers and storage class to send."""
-    return replace(find_access(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class)
+    return replace(
+        find_connection_settings(*cluster), encryption=tuple(encryption.items()), storage_class=storage_class
+    )
 
 
 def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -171,7 +173,7 @@ def _upload_result_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         yield line
 
 
-def files_below(
+def list_files_to_upload(
     folder: Path, target: names.Name, skipped: SkippedObjects
 ) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
     """Return the regular files below a folder, each with its object name, and the paths that are left out.
@@ -210,7 +212,7 @@ def files_below(
 
 
 @click.command()
-@click.argument("source", shell_complete=complete_name)
+@click.argument("source", shell_complete=complete_object_name)
 @click.argument("target", default=".", shell_complete=complete_file)
 @click.option(
     "-r", "--recursive", is_flag=True, help="Download all objects with the prefix SOURCE into the folder TARGET."
@@ -262,7 +264,7 @@ def download(
         progress_meter(quiet=as_json) as progress,
     ):
         if target == "-":
-            objects.get_stream(client, names.parse_name_with_key(source, version), progress)
+            objects.download_to_standard_output(client, names.parse_name_with_key(source, version), progress)
             return
 
         def fetch(key: str, file: Path) -> None:
@@ -272,17 +274,17 @@ def download(
         if recursive:
             keys = [entry.key for entry in list_downloadable_objects(client, name)]
             if not keys:
-                require_objects_below(client, name)
-            fetch_into_folder(keys, name.key, Path(target), skipped, fetch)
+                require_objects_below_prefix(client, name)
+            fetch_objects_into_folder(keys, name.key, Path(target), skipped, fetch)
         else:
             with _suggest_recursive_on_error(client, name):
                 fetch(*_single_download_target(name, target))
     if as_json:
         print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
-    skipped.exit_if_any()
+    skipped.exit_if_any_skipped()
 
 
-def fetch_into_folder(
+def fetch_objects_into_folder(
     keys: Sequence[str], prefix: str, folder: Path, skipped: SkippedObjects, fetch: Callable[[str, Path], None]
 ) -> None:
     """Call `fetch` with each key and its file below the folder. An error that affects only one key goes to `skipped`.
@@ -329,7 +331,7 @@ def list_downloadable_objects(client: Client, name: names.Name, *, checked: bool
     return (entry for entry in entries if entry.size or not entry.key.endswith("/"))
 
 
-def require_objects_below(client: Client, prefix: names.Name) -> None:
+def require_objects_below_prefix(client: Client, prefix: names.Name) -> None:
     """Check that at least one key begins with the prefix, and raise Refused (NoSuchKey) otherwise. An empty prefix
     always passes, because a bucket may be empty."""
     if not prefix.key or listings.first_key(client, prefix) is not None:
@@ -388,7 +390,7 @@ def print_results_on_exit(
 
 
 @click.command()
-@click.argument("name", shell_complete=complete_name)
+@click.argument("name", shell_complete=complete_object_name)
 @version_option()
 @encryption_options()
 @uses_object_port
@@ -398,11 +400,11 @@ def cat(name: str, version: str | None, encryption: dict[str, str], cluster: Sel
         Client(access_with_encryption_and_storage_class(cluster, encryption)) as client,
         progress_meter(quiet=as_json) as progress,
     ):
-        objects.get_stream(client, names.parse_name_with_key(name, version), progress)
+        objects.download_to_standard_output(client, names.parse_name_with_key(name, version), progress)
 
 
 @click.command()
-@click.argument("name", shell_complete=complete_name)
+@click.argument("name", shell_complete=complete_object_name)
 @click.option("-r", "--recursive", is_flag=True, help="Delete all keys that begin with BUCKET/PREFIX.")
 @version_option("Delete this version permanently.")
 @bypass_option
@@ -432,7 +434,7 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: S
 
 
 @click.command()
-@click.argument("name", shell_complete=complete_name)
+@click.argument("name", shell_complete=complete_object_name)
 @version_option()
 @encryption_options()
 @uses_object_port

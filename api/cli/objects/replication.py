@@ -10,7 +10,7 @@ import click
 from msgspec.structs import replace
 
 from api.cli.grammar import CommandGroup, command_variant
-from api.cli.lag import describe_lag
+from api.cli.lag import describe_replication_lag
 from api.cli.options import BUCKET, PREFIX, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
@@ -24,7 +24,7 @@ from api.core.operations.replication.configuration import (
     Filter,
     Rule,
     default_replication_rule_id,
-    make_switch,
+    make_feature_switch,
 )
 from api.core.operations.replication.states import LinkState, VerificationState
 from api.protocols.rest.replication import (
@@ -99,8 +99,8 @@ def replicate(
         if remove:
             _store_replication_config(client, bucket, current, _without_rules_for_target(current.config, bucket, name))
         elif name is not None:
-            rule = _new_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
-            _store_replication_and_enable_versioning(client, bucket, current, _with_rule(current.config, rule))
+            rule = _new_replication_rule(name, prefix or "", existing=not no_existing, markers=not no_deletes)
+            _store_replication_and_enable_versioning(client, bucket, current, _config_with_rule(current.config, rule))
             if not no_existing and any(
                 one.target == name and (one.id == rule.id or not prefix) for one in current.config.rules
             ):
@@ -108,7 +108,7 @@ def replicate(
         if wait:
             _request_replication_recheck(client, bucket)
         found = (
-            _wait_for_replication_targets(client, bucket, None, _is_making_progress)
+            _wait_for_replication_targets(client, bucket, None, _is_replication_progressing)
             if wait
             else _fetch_replication(client, bucket)
         )
@@ -147,10 +147,12 @@ def verify(
     name = target and target.removeprefix(ARN_PREFIX)
     with cluster.client() as client:
         if cancel:
-            client.call("DELETE", _verification_path(bucket), query={"target": name} if name else None).body()
+            client.call("DELETE", _verification_api_path(bucket), query={"target": name} if name else None).body()
             _print_replication(client, bucket, _fetch_replication(client, bucket), as_json=as_json)
             return
-        client.send_json("POST", _verification_path(bucket), VerifyRequest(name or "", read, repair, overwrite)).body()
+        client.send_json(
+            "POST", _verification_api_path(bucket), VerifyRequest(name or "", read, repair, overwrite)
+        ).body()
         _request_replication_recheck(client, bucket)
         _wait_for_replication_targets(
             client, bucket, name, lambda link: link.checking or (link.is_verifying and not link.error)
@@ -196,7 +198,7 @@ replication = CommandGroup(
 # ---- waiting
 
 
-def _is_making_progress(link: LinkState) -> bool:
+def _is_replication_progressing(link: LinkState) -> bool:
     is_repairing = link.is_verifying and link.verification is not None and link.verification.repair
     is_undecided = link.is_verifying_suspect_replicas and (is_repairing or not link.differences) and not link.error
     return link.checking or is_undecided or (not link.failed and (link.waiting > 0 or link.searching))
@@ -227,7 +229,7 @@ def _wait_for_replication_targets(
             found.links = [link for link in found.links if target in (None, link.target)]
             if found.paused or (link := next(filter(keeps_waiting, found.links), None)) is None:
                 return found
-            state = "waiting for the steward" if link.checking else link.error or describe_lag(link)
+            state = "waiting for the steward" if link.checking else link.error or describe_replication_lag(link)
             progress.start(f"{bucket} -> {link.target}: {state}", None)
             progress.add(link.verification.checked if link.verification and link.is_verifying else link.sent)
             if time.monotonic() >= say_at and not progress.is_shown:
@@ -254,7 +256,7 @@ def _require_replication_complete(bucket: str, found: BucketReplication) -> None
 def _resend_missing_versions(client: Client, bucket: str, target: str) -> None:
     """Start a comparison with the target, with repair, to resend the versions that the target has lost. The normal
     replication of existing versions would skip them, because they were sent before."""
-    if _post_if_feature_level_allows(client, _verification_path(bucket), VerifyRequest(target, repair=True)):
+    if _post_if_feature_level_allows(client, _verification_api_path(bucket), VerifyRequest(target, repair=True)):
         print_message(
             f"comparing {escape_for_terminal(bucket)} with {escape_for_terminal(target)}, to send what is missing there"
         )
@@ -273,25 +275,25 @@ def _post_if_feature_level_allows(client: Client, path: str, body: VerifyRequest
     return True
 
 
-def _verification_path(bucket: str) -> str:
+def _verification_api_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/replication/verification"
 
 
 # ---- the rules
 
 
-def _new_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rule:
+def _new_replication_rule(target: str, prefix: str, *, existing: bool, markers: bool) -> Rule:
     return Rule(
         id=default_replication_rule_id(target, prefix),
         filter=Filter(prefix),
         status="Enabled",
-        existing_object_replication=make_switch(existing),
+        existing_object_replication=make_feature_switch(existing),
         destination=Destination(ARN_PREFIX + target),
-        delete_marker_replication=make_switch(markers),
+        delete_marker_replication=make_feature_switch(markers),
     )
 
 
-def _with_rule(config: Configuration, new: Rule) -> Configuration:
+def _config_with_rule(config: Configuration, new: Rule) -> Configuration:
     """Return the configuration with the rule `new`, which replaces a rule with the same id or else gets the highest
     priority.
 
@@ -301,7 +303,11 @@ def _with_rule(config: Configuration, new: Rule) -> Configuration:
         rule.id: rule
         if rule.filter is not None
         else replace(
-            rule, priority=number, prefix=None, filter=Filter(rule.prefix), delete_marker_replication=make_switch(True)
+            rule,
+            priority=number,
+            prefix=None,
+            filter=Filter(rule.prefix),
+            delete_marker_replication=make_feature_switch(True),
         )
         for number, rule in enumerate(config.rules, 1)
     }
@@ -362,7 +368,7 @@ def _print_replication(client: Client, bucket: str, found: BucketReplication, *,
         if any(link.waiting for link in found.links):
             failures = decode(client.call("GET", f"{bucket_path(bucket)}/replication/failures"), Failures).failures
         if any(link.verification for link in found.links):
-            differences = decode(client.call("GET", _verification_path(bucket)), ReplicaDifferences).differences
+            differences = decode(client.call("GET", _verification_api_path(bucket)), ReplicaDifferences).differences
     if as_json:
         named = {"failures": failures, "differences": differences}
         print_json({"bucket": bucket, "rules": found.config.rules, "links": found.links, **named})
@@ -376,7 +382,7 @@ def _replication_lines(
     lines = [_PAUSED_MESSAGE] if found.paused else []
     for link in found.links:
         sent = f"{plural(link.sent, 'version')} sent ({human_bytes(link.sent_bytes)})"
-        lines.append(f"{bucket} -> {link.target}: {describe_lag(link)}; {sent}")
+        lines.append(f"{bucket} -> {link.target}: {describe_replication_lag(link)}; {sent}")
         rules = (rule for rule in found.config.rules if rule.target == link.target)
         lines += (f"  rule {rule.id}: {_describe_rule_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
         if link.error:

@@ -46,10 +46,10 @@ def print_rewrite_plan(client: Client, bucket: str, options: dict[str, object], 
     if as_json:
         print_json({"bucket": bucket, **msgspec.structs.asdict(plan)})
     else:
-        click.echo("\n  ".join((f"{escape_for_terminal(bucket)}: nothing was changed", *_describe_plan(plan))))
+        click.echo("\n  ".join((f"{escape_for_terminal(bucket)}: nothing was changed", *_describe_rewrite_plan(plan))))
 
 
-def _describe_plan(plan: RewritePlan) -> Iterator[str]:
+def _describe_rewrite_plan(plan: RewritePlan) -> Iterator[str]:
     about = "" if plan.exact else "about "
     yield f"scheme    {escape_for_terminal(plan.scheme)}"
     yield f"rewrites  {about}{plural(plan.versions, 'version')}, {human_bytes(plan.bytes)}"

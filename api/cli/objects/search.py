@@ -10,7 +10,7 @@ import click
 from api.cli.grammar import RenamedOption
 from api.cli.options import TEXT, DurationType, SelectedCluster, SizeType, uses_object_port
 from api.cli.output import print_json, print_message
-from api.cli.shell.names import complete_name
+from api.cli.shell.names import complete_object_name
 from api.client import listings, names, objects
 from api.client.http import Client
 from api.client.progress import escape_for_terminal
@@ -22,7 +22,7 @@ from metaraft.protocol.search import ANY_VALUE, Filter
 
 
 @click.command()
-@click.argument("where", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
+@click.argument("where", metavar="BUCKET[/PREFIX]", shell_complete=complete_object_name)
 @click.option(
     "--match",
     "pattern",
@@ -101,7 +101,7 @@ def _parse_key_value_pairs(option: str, given: tuple[str, ...]) -> dict[str, str
 
 
 @click.command()
-@click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_name)
+@click.argument("where", metavar="[BUCKET[/PREFIX]]", default="", shell_complete=complete_object_name)
 @uses_object_port
 def du(where: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Show the number and the total size of objects.

@@ -13,11 +13,11 @@ import click
 import msgspec
 
 from api.cli.grammar import CommandGroup
-from api.cli.options import BUCKET, TEXT, SelectedCluster, read_document, uses_object_port, version_option
+from api.cli.options import BUCKET, TEXT, SelectedCluster, read_json_or_xml_file, uses_object_port, version_option
 from api.cli.output import print_json
-from api.cli.shell.names import complete_bucket, complete_file, complete_name
+from api.cli.shell.names import complete_bucket, complete_file, complete_object_name
 from api.client import names
-from api.client.endpoint import ConnectionSettings, find_access
+from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client
 from api.client.names import Name
 from api.client.presigned import presigned_link
@@ -40,14 +40,16 @@ def _parse_tag_target(name: str, version: str | None) -> names.Name:
 
 
 @tag.command("show")
-@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @_version_option
 @uses_object_port
 def show_tags(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the tags of an object or a bucket, one KEY=VALUE per line."""
     tags: dict[str, str] = {}
     with suppress_refused("NoSuchTagSet"):  # the error for a bucket without tags
-        document = _send_setting_request(find_access(*cluster), "GET", _parse_tag_target(name, version), "tagging")
+        document = _send_setting_request(
+            find_connection_settings(*cluster), "GET", _parse_tag_target(name, version), "tagging"
+        )
         for element in _parse_xml(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
     if as_json:
@@ -58,7 +60,7 @@ def show_tags(name: str, version: str | None, cluster: SelectedCluster, as_json:
 
 
 @tag.command("set")
-@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @click.argument("tags", metavar="KEY=VALUE...", type=TEXT, nargs=-1, required=True)
 @_version_option
 @uses_object_port
@@ -73,7 +75,9 @@ def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: Sel
         element = ET.SubElement(tag_set, "Tag")
         ET.SubElement(element, "Key").text = key
         ET.SubElement(element, "Value").text = value
-    _send_setting_request(find_access(*cluster), "PUT", _parse_tag_target(name, version), "tagging", ET.tostring(root))
+    _send_setting_request(
+        find_connection_settings(*cluster), "PUT", _parse_tag_target(name, version), "tagging", ET.tostring(root)
+    )
     given = {key: value for key, _, value in pairs}
     print_json({"name": name, "tags": given}) if as_json else click.echo(
         f"set {plural(len(pairs), 'tag')} of {escape_for_terminal(name)}"
@@ -81,12 +85,12 @@ def set_tags(name: str, tags: tuple[str, ...], version: str | None, cluster: Sel
 
 
 @tag.command("remove")
-@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_object_name)
 @_version_option
 @uses_object_port
 def remove_tags(name: str, version: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove all tags of an object or a bucket."""
-    _send_setting_request(find_access(*cluster), "DELETE", _parse_tag_target(name, version), "tagging")
+    _send_setting_request(find_connection_settings(*cluster), "DELETE", _parse_tag_target(name, version), "tagging")
     print_json({"name": name, "tags": {}}) if as_json else click.echo(
         f"removed the tags of {escape_for_terminal(name)}"
     )
@@ -136,9 +140,9 @@ _CORS_XML_ELEMENTS = {
 def set_cors(bucket: str, file: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Set the CORS rules of BUCKET from FILE (or - for standard input), which contains XML or the JSON of the AWS
     CLI."""
-    text = to_utf_8(read_document(file, "CORS rules"))
+    text = to_utf_8(read_json_or_xml_file(file, "CORS rules"))
     document = text if text.lstrip().startswith(b"<") else _cors_json_to_xml(text, file)
-    _send_setting_request(find_access(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
+    _send_setting_request(find_connection_settings(*cluster), "PUT", names.Name(bucket, ""), "cors", document)
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(
         f"set the CORS rules of {escape_for_terminal(bucket)}"
     )
@@ -171,7 +175,7 @@ def _cors_json_to_xml(text: bytes, file: str) -> bytes:
 def show_cors(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the CORS rules of BUCKET as JSON, in the format that `trilith cors set` accepts."""
     del as_json  # the output is always JSON
-    document = _send_setting_request(find_access(*cluster), "GET", names.Name(bucket, ""), "cors")
+    document = _send_setting_request(find_connection_settings(*cluster), "GET", names.Name(bucket, ""), "cors")
     print_json({"CORSRules": [_cors_rule_from_xml(element) for element in _parse_xml(document).iter("CORSRule")]})
 
 
@@ -189,7 +193,7 @@ def _cors_rule_from_xml(element: ET.Element) -> dict[str, Any]:
 @uses_object_port
 def remove_cors(bucket: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the CORS rules of BUCKET."""
-    _send_setting_request(find_access(*cluster), "DELETE", names.Name(bucket, ""), "cors")
+    _send_setting_request(find_connection_settings(*cluster), "DELETE", names.Name(bucket, ""), "cors")
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
         f"removed the CORS rules of {escape_for_terminal(bucket)}"
     )

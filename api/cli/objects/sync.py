@@ -27,12 +27,17 @@ import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
 from api.cli.objects.equal_files import SyncedFileCache, open_synced_file_cache, stat_for_fingerprint
-from api.cli.objects.objects import fetch_into_folder, files_below, list_downloadable_objects, require_objects_below
+from api.cli.objects.objects import (
+    fetch_objects_into_folder,
+    list_downloadable_objects,
+    list_files_to_upload,
+    require_objects_below_prefix,
+)
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
-from api.cli.shell.names import complete_name_or_file
+from api.cli.shell.names import complete_object_or_file_name
 from api.client import comparison, multipart, names, objects
-from api.client.endpoint import ConnectionSettings, find_access
+from api.client.endpoint import ConnectionSettings, find_connection_settings
 from api.client.http import Client
 from api.client.name_collisions import fold_case_and_unicode
 from api.client.names import Name
@@ -71,8 +76,8 @@ class SyncResult:
 
 
 @click.command()
-@click.argument("source", shell_complete=complete_name_or_file)
-@click.argument("target", shell_complete=complete_name_or_file)
+@click.argument("source", shell_complete=complete_object_or_file_name)
+@click.argument("target", shell_complete=complete_object_or_file_name)
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
 @click.option(
     "--checksum", is_flag=True, help="Compare all files by checksum, not only the files that may have changed."
@@ -92,8 +97,8 @@ def sync(
     ./FOLDER.
     """
     options = SyncOptions(checksum, delete, plan)
-    uploads = _is_upload(source, target)
-    access = find_access(*cluster)
+    uploads = _is_upload_direction(source, target)
+    access = find_connection_settings(*cluster)
     result = SyncResult()
     try:
         with Client(access) as client, progress_meter(quiet=as_json) as progress:
@@ -103,7 +108,7 @@ def sync(
             else:
                 _sync_to_folder(client, names.parse_name(source), Path(target), options, result, progress)
     finally:
-        for line in () if as_json else _result_lines(result, plan=plan):
+        for line in () if as_json else _sync_result_lines(result, plan=plan):
             click.echo(line)
     if as_json:
         changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
@@ -111,19 +116,19 @@ def sync(
         print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": plan})
     else:
         print_message(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if plan else ''}")
-    result.skipped.exit_if_any()
+    result.skipped.exit_if_any_skipped()
 
 
-def _result_lines(result: SyncResult, *, plan: bool) -> Iterator[str]:
+def _sync_result_lines(result: SyncResult, *, plan: bool) -> Iterator[str]:
     words = {"store": "stored", "fetch": "fetched", "delete": "deleted"}
     for action, name, size in result.done:
         yield f"{f'would {action}' if plan else words[action]} {escape_for_terminal(name)} {human_bytes(size)}"
 
 
-def _is_upload(source: str, target: str) -> bool:
+def _is_upload_direction(source: str, target: str) -> bool:
     """Return whether the source is the local folder and the target is the bucket. Raises click.UsageError if the
     direction is ambiguous."""
-    kinds = [_folder_or_bucket(source), _folder_or_bucket(target)]
+    kinds = [_classify_as_folder_or_bucket(source), _classify_as_folder_or_bucket(target)]
     if None in kinds and kinds != [None, None]:
         known = next(kind for kind in kinds if kind)
         kinds = [kind or ("bucket" if known == "folder" else "folder") for kind in kinds]
@@ -137,7 +142,7 @@ def _is_upload(source: str, target: str) -> bool:
     return kinds[0] == "folder"
 
 
-def _folder_or_bucket(text: str) -> Literal["folder", "bucket"] | None:
+def _classify_as_folder_or_bucket(text: str) -> Literal["folder", "bucket"] | None:
     """Classify an argument as a folder or a bucket by its syntax alone. Return None if it could be either."""
     if names.is_local_path(text):
         return "folder"
@@ -154,8 +159,8 @@ def sync_to_bucket(
     progress: ProgressMeter,
 ) -> None:
     """Upload the new and changed files of a folder, and record them in `result`."""
-    remote_objects = _objects_below(client, target, checked=True)
-    files, left_out = files_below(folder, target, result.skipped)
+    remote_objects = _objects_below_prefix(client, target, checked=True)
+    files, left_out = list_files_to_upload(folder, target, result.skipped)
     if options.delete and not files and not result.skipped.errors and remote_objects:
         raise Refused(
             "EmptyFolder",
@@ -168,7 +173,9 @@ def sync_to_bucket(
             entry = remote_objects.pop(name.key, None)
             with result.skipped.skip_on_error(str(file)):
                 try:
-                    if entry is not None and _is_uploaded(client, target.bucket, entry, file, options, equal):
+                    if entry is not None and _is_file_already_uploaded(
+                        client, target.bucket, entry, file, options, equal
+                    ):
                         result.unchanged += 1
                         continue
                     if not options.plan:
@@ -213,24 +220,24 @@ def _upload_file(
         after = stat_for_fingerprint(file)
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
         if is_same:
-            equal.record_identical(before, name.key, stored["etag"])
+            equal.record_file_matches_object(before, name.key, stored["etag"])
         if is_same or time.monotonic() - started < LONG_UPLOAD_S:
             return
     raise Refused("FileChanged", f"{file} changed during every upload attempt; sync it later")
 
 
-def _is_uploaded(
+def _is_file_already_uploaded(
     client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions, equal: SyncedFileCache
 ) -> bool:
     file_stat = stat_for_fingerprint(file)
     if entry.unreadable is True or file_stat.st_size != entry.size:
         return False
-    if not options.checksum and _has_mtime(file_stat, _created_s(entry)):
+    if not options.checksum and _mtime_matches_creation_time(file_stat, _object_creation_time_s(entry)):
         return True
-    is_known = not options.checksum and equal.is_unchanged(file_stat, entry.key, entry.etag)
+    is_known = not options.checksum and equal.file_still_matches_object(file_stat, entry.key, entry.etag)
     if not is_known and not comparison.has_same_content(client, bucket, entry, file):
         return False
-    equal.record_identical(file_stat, entry.key, entry.etag)
+    equal.record_file_matches_object(file_stat, entry.key, entry.etag)
     return True
 
 
@@ -238,37 +245,39 @@ def _sync_to_folder(
     client: Client, source: Name, folder: Path, options: SyncOptions, result: SyncResult, progress: ProgressMeter
 ) -> None:
     prefix = names.with_trailing_slash(source.key)
-    remote_objects = _objects_below(client, source)
+    remote_objects = _objects_below_prefix(client, source)
     if options.delete and not remote_objects:
         message = f"there are no objects below {source}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
     if not remote_objects:
-        require_objects_below(client, Name(source.bucket, prefix))
+        require_objects_below_prefix(client, Name(source.bucket, prefix))
     kept: list[Path] = []
 
     def fetch(key: str, file: Path) -> None:
         entry = remote_objects[key]
         kept.append(file)
-        if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
+        if file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
             result.unchanged += 1
             return
         if not options.plan:
             objects.get_file(client, Name(source.bucket, key), file, progress)
-            time_ns = round(_created_s(entry) * 1000) * 1_000_000
+            time_ns = round(_object_creation_time_s(entry) * 1000) * 1_000_000
             os.utime(file, ns=(time_ns, time_ns))
         result.done.append(("fetch", str(file), entry.size))
 
-    fetch_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
+    fetch_objects_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
         _delete_extra_files(folder, kept, options, result)
 
 
-def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions) -> bool:
+def _is_object_already_downloaded(
+    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: SyncOptions
+) -> bool:
     file_stat = file.stat()
     if file_stat.st_size != entry.size:
         return False
-    if not options.checksum and _has_mtime(file_stat, _created_s(entry)):
+    if not options.checksum and _mtime_matches_creation_time(file_stat, _object_creation_time_s(entry)):
         return True
     return comparison.has_same_content(client, bucket, entry, file)
 
@@ -300,14 +309,14 @@ def _delete_extra_files(folder: Path, kept: list[Path], options: SyncOptions, re
             root.rmdir()
 
 
-def _objects_below(client: Client, target: Name, *, checked: bool = False) -> dict[str, ObjectEntry]:
+def _objects_below_prefix(client: Client, target: Name, *, checked: bool = False) -> dict[str, ObjectEntry]:
     below = Name(target.bucket, names.with_trailing_slash(target.key))
     return {entry.key: entry for entry in list_downloadable_objects(client, below, checked=checked)}
 
 
-def _created_s(entry: ObjectEntry) -> float:
+def _object_creation_time_s(entry: ObjectEntry) -> float:
     return datetime.fromisoformat(entry.created).timestamp()
 
 
-def _has_mtime(file_stat: os.stat_result, created_s: float) -> bool:
+def _mtime_matches_creation_time(file_stat: os.stat_result, created_s: float) -> bool:
     return file_stat.st_mtime_ns // 1_000_000 == round(created_s * 1000)

@@ -6,7 +6,7 @@ import msgspec
 
 from api.cli.options import SelectedCluster, parse_object_or_prefix, uses_object_port, version_option
 from api.cli.output import print_json
-from api.cli.shell.names import complete_name
+from api.cli.shell.names import complete_object_name
 from api.client import listings, names
 from api.client.http import Client, decode
 from api.client.paths import bucket_path, version_query
@@ -17,7 +17,7 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
 
 
 @click.command()
-@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_object_name)
 @click.option(
     "--days",
     type=click.IntRange(1, RESTORE_DAYS_MAX),
@@ -33,7 +33,7 @@ def thaw(name: str, days: int, recursive: bool, version: str | None, cluster: Se
     where = parse_object_or_prefix(name, version, recursive=recursive)
     with cluster.client() as client:
         count, until = (
-            _restore_archived_objects_below(client, where, days)
+            _restore_archived_prefix(client, where, days)
             if recursive
             else (1, _restore_archived_object(client, where, days))
         )
@@ -54,7 +54,7 @@ def _restore_archived_object(client: Client, name: names.Name, days: int) -> str
     return decode(response, dict[str, str])["restored_until"]
 
 
-def _restore_archived_objects_below(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
+def _restore_archived_prefix(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
     """Restore all archived objects below a prefix. Return their number, and the earliest time at which a restored copy
     expires."""
     count, first = 0, None

@@ -5,7 +5,7 @@ import click
 from api.cli.grammar import CommandGroup
 from api.cli.options import BUCKET, SelectedCluster, uses_object_port
 from api.cli.output import print_json
-from api.cli.shell.names import complete_bucket, complete_name
+from api.cli.shell.names import complete_bucket, complete_object_name
 from api.client import listings, names
 from api.client.paths import upload_path
 from api.client.progress import escape_for_terminal
@@ -17,7 +17,7 @@ def uploads() -> None:
 
 
 @uploads.command("list")
-@click.argument("name", shell_complete=complete_name)
+@click.argument("name", shell_complete=complete_object_name)
 @uses_object_port
 def ls(name: str, cluster: SelectedCluster, as_json: bool) -> None:
     """List the unfinished uploads in BUCKET[/PREFIX], with their creation time, id and key."""

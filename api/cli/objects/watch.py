@@ -8,7 +8,7 @@ import msgspec
 
 from api.cli.options import SelectedCluster, uses_object_port
 from api.cli.output import print_message
-from api.cli.shell.names import complete_name
+from api.cli.shell.names import complete_object_name
 from api.cli.times import parse_time_and_print_interpretation
 from api.client import names
 from api.client.http import Client, decode
@@ -23,7 +23,7 @@ _RETRY_S = 1.0
 
 
 @click.command()
-@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
+@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_object_name)
 @click.option(
     "--since",
     metavar="WHEN",
@@ -42,7 +42,7 @@ def watch(name: str, since: str | None, no_wait: bool, cluster: SelectedCluster,
     """
     where = names.parse_name(name)
     with cluster.client() as client:
-        for change in _follow_changes(client, where, _fetch_first_page(client, where, since), waits=not no_wait):
+        for change in _follow_changes(client, where, _fetch_first_change_page(client, where, since), waits=not no_wait):
             click.echo(printable_json(msgspec.json.encode(change)) if as_json else _format_change(change))
 
 
@@ -61,9 +61,9 @@ def describe_feed(found: BucketFeed) -> str:
     return escape_for_terminal(f"change feed on{reason}{since}{full}")
 
 
-def _fetch_first_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
+def _fetch_first_change_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
     try:
-        return _fetch_change_page(client, where, None if since is None else _normalize_since(since), waits=False)
+        return _fetch_change_page(client, where, None if since is None else _normalize_since_option(since), waits=False)
     except Refused as error:
         if error.code != "FeedOff" or since is not None:
             raise
@@ -80,7 +80,7 @@ def _fetch_first_page(client: Client, where: names.Name, since: str | None) -> C
     return _fetch_change_page(client, where, "start", waits=False)
 
 
-def _normalize_since(since: str) -> str:
+def _normalize_since_option(since: str) -> str:
     """Convert a time in --since to UTC. Other text is returned unchanged, because the server parses cursors and
     `start`."""
     time_ms = parse_time_and_print_interpretation(since, allows_date_only=True)

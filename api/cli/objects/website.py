@@ -11,7 +11,7 @@ from api.cli.objects.sync import SyncOptions, SyncResult, sync_to_bucket
 from api.cli.options import BUCKET, TEXT, SelectedCluster, uses_object_port
 from api.cli.output import print_json, print_message, progress_meter
 from api.cli.shell.names import complete_bucket
-from api.client.endpoint import find_access
+from api.client.endpoint import find_connection_settings
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path
@@ -57,7 +57,7 @@ def website(
         raise click.UsageError("--off cannot be combined with DIR or other options")
     if delete and folder is None:
         raise click.UsageError("--delete needs DIR")
-    access, path, result = find_access(*cluster), f"{bucket_path(bucket)}/website", SyncResult()
+    access, path, result = find_connection_settings(*cluster), f"{bucket_path(bucket)}/website", SyncResult()
     with Client(access) as client:
         if changes:
             exists, current = _fetch_website(client, bucket)
@@ -65,7 +65,7 @@ def website(
             if not exists and folder is not None:
                 client.call("PUT", bucket_path(bucket)).body()
             if folder is not None or public:
-                _make_public(client, bucket, confirmed=public)
+                _make_bucket_public(client, bucket, confirmed=public)
             if folder is not None:
                 with progress_meter(quiet=as_json) as progress:
                     sync_to_bucket(
@@ -81,7 +81,7 @@ def website(
         if folder is not None:
             print_message(f"{len(result.done)} changed, {result.unchanged} unchanged")
         click.echo(_describe_website(bucket, report.website, urls))
-    result.skipped.exit_if_any()
+    result.skipped.exit_if_any_skipped()
 
 
 def _fetch_website(client: Client, bucket: str) -> tuple[bool, Website | None]:
@@ -107,7 +107,7 @@ def _build_website_config(
     return validate_website(Website(index, error, current.rules))
 
 
-def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
+def _make_bucket_public(client: Client, bucket: str, *, confirmed: bool) -> None:
     """Make the bucket publicly readable. Raises Refused (BucketNotEmpty) if that would expose private objects and
     `confirmed` is not set."""
     path = bucket_path(bucket)

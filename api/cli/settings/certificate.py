@@ -9,10 +9,10 @@ from cryptography import x509
 from api.cli.grammar import CommandGroup, RenamedOption
 from api.cli.options import dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
-from api.host.first_start import advice_for_clients, https_settings, is_private_server, plain_port_warning
+from api.host.first_start import client_connection_instructions, https_settings, is_private_server, plain_http_warning
 from api.host.restarts import RestartWaiter
 from api.host.sharing import ChangePublisher
-from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_item
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_shared_item
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.host_files import CERTIFICATE
@@ -102,7 +102,7 @@ def _current_certificate_file(config: Config) -> Path | None:
 
 def _distribute_certificate(config: Config, sharing: ChangePublisher) -> None:
     restarts = RestartWaiter(config)
-    sharing.publish({CERTIFICATE: read_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
+    sharing.publish({CERTIFICATE: read_shared_item(config, CERTIFICATE), CERTIFICATE_USE: b""})
     is_open = config.s3.public_listen or any(api.tls_cert or api.insecure_listen for api in config.api)
     if not is_open and is_private_server(config):
         print_message(
@@ -110,7 +110,7 @@ def _distribute_certificate(config: Config, sharing: ChangePublisher) -> None:
             "certificate. `trilith settings set s3.public_listen=0.0.0.0` opens that port to other machines, with TLS"
         )
     elif not is_open:
-        warning = plain_port_warning(config)
+        warning = plain_http_warning(config)
         values = https_settings(config, own_host_address(config))
         sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()})
         print_message(warning or "the S3 port opens to other machines, with TLS")
@@ -133,7 +133,7 @@ def _print_certificate(config: Config, *, as_json: bool = False) -> None:
     alternatives = [one.value for one in found.extensions if isinstance(one.value, x509.SubjectAlternativeName)]
     names, issuer = [str(name.value) for some in alternatives for name in some], found.issuer.rfc4514_string()
     is_own = public.has_own_client_facing_ca(file.parent)
-    limits = public.permitted_names(file.parent) if is_own else None
+    limits = public.names_permitted_by_ca(file.parent) if is_own else None
     if as_json:
         fields = {"names": names, "issuer": issuer, "expires": found.not_valid_after_utc}
         print_json({"certificate": fields | {"renews_itself": is_own, "limits": limits}})
@@ -145,5 +145,5 @@ def _print_certificate(config: Config, *, as_json: bool = False) -> None:
         click.echo(f"limits   {unlimited if limits is None else ', '.join([*limits, 'private addresses'])}")
     renewal = "; it is renewed automatically before then" if is_own else ""
     click.echo(f"expires  {found.not_valid_after_utc:%Y-%m-%d}{renewal}")
-    if advice := advice_for_clients(config, own_host_address(config)):
+    if advice := client_connection_instructions(config, own_host_address(config)):
         print_message(advice)

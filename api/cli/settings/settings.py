@@ -12,8 +12,8 @@ import msgspec
 from api.cli.grammar import CommandGroup
 from api.cli.options import dir_option, json_option, load_cluster_config, warn
 from api.cli.output import print_json, print_message
-from api.client.value_warnings import has_placeholder, size_warning
-from api.host.owner import prepare_folder
+from api.client.value_warnings import has_unexpanded_variable, size_unit_warning
+from api.host.owner import make_folder_writable_for_cluster
 from api.host.restarts import RestartWaiter
 from api.host.sharing import ChangePublisher
 from api.steward.host_sync.items import SETTING_PREFIX
@@ -85,8 +85,8 @@ def set_settings(assignments: tuple[str, ...], file: Path | None, no_wait: bool,
     for key, value in values.items():
         warn(
             f"{key} seems to contain a variable, which is not expanded"
-            if has_placeholder(str(value))
-            else size_warning(str(value))
+            if has_unexpanded_variable(str(value))
+            else size_unit_warning(str(value))
         )
     _apply_settings(config, values, no_wait=no_wait)
 
@@ -133,10 +133,10 @@ def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) ->
     change_settings(config, values, write=False)  # rejects an invalid value before connecting to the cluster
     sharing = ChangePublisher(config)
     wanted = change_settings(config, values, write=False)
-    if wanted.sign_in_warning != config.sign_in_warning:
-        warn(wanted.sign_in_warning)
+    if wanted.insecure_sign_in_warning != config.insecure_sign_in_warning:
+        warn(wanted.insecure_sign_in_warning)
     if values.get("audit.directory"):
-        prepare_folder(Path(config.home), Path(config.home, values["audit.directory"]))
+        make_folder_writable_for_cluster(Path(config.home), Path(config.home, values["audit.directory"]))
     restarts = None if no_wait else RestartWaiter(config)
     sharing.publish({SETTING_PREFIX + key: msgspec.json.encode(value) for key, value in values.items()})
     if len(config.api) == 1 and not sharing.is_shared:
@@ -148,9 +148,9 @@ def _apply_settings(config: Config, values: dict[str, Any], *, no_wait: bool) ->
             "members and disks apply new limits and timings only at their next start: restart one host at a time"
         )
     sharing.finish(restarts)
-    click.echo(f"changed {_summarize_keys(values)}")
+    click.echo(f"changed {_summarize_setting_keys(values)}")
 
 
-def _summarize_keys(keys: Iterable[str]) -> str:
+def _summarize_setting_keys(keys: Iterable[str]) -> str:
     keys = list(keys)
     return ", ".join(keys if len(keys) <= _LISTED_KEYS_MAX else dict.fromkeys(key.partition(".")[0] for key in keys))

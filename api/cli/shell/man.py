@@ -47,7 +47,7 @@ def _man_page_lines(root: click.Command) -> Iterator[str]:
     yield ".SH DESCRIPTION"
     yield from _help_to_roff(f"{root.help}\n\n{root.epilog}")
     yield ".SH COMMANDS"
-    yield from _group_lines(click.Context(root, info_name="trilith", resilient_parsing=True))
+    yield from _command_group_roff_lines(click.Context(root, info_name="trilith", resilient_parsing=True))
     yield ".SH ENVIRONMENT"
     yield "A command uses the first cluster that it finds, in this order:"
     for number, choice in enumerate(CLUSTER_SELECTION_ORDER, 1):
@@ -57,7 +57,7 @@ def _man_page_lines(root: click.Command) -> Iterator[str]:
     yield from _wrap_for_roff("AWS_CA_BUNDLE is a file with the CA certificates to trust for an HTTPS endpoint.")
 
 
-def _group_lines(context: click.Context) -> Iterator[str]:
+def _command_group_roff_lines(context: click.Context) -> Iterator[str]:
     """Yield the roff lines for all commands of a group, recursively, each with its options."""
     group = context.command
     assert isinstance(group, click.Group)
@@ -71,12 +71,12 @@ def _group_lines(context: click.Context) -> Iterator[str]:
             continue
         inner = command.make_context(name, [], parent=context, resilient_parsing=True)
         if isinstance(inner.command, click.Group):
-            yield from _group_lines(inner)
+            yield from _command_group_roff_lines(inner)
         else:
-            yield from _command_lines(inner)
+            yield from _command_roff_lines(inner)
 
 
-def _command_lines(context: click.Context) -> Iterator[str]:
+def _command_roff_lines(context: click.Context) -> Iterator[str]:
     usage = " ".join(context.command.collect_usage_pieces(context)).removeprefix("[OPTIONS]").strip()
     yield f".SS {_escape_roff(f'{context.command_path} {usage}'.strip())}"
     yield from _help_to_roff(context.command.help or "")

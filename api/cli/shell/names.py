@@ -22,7 +22,7 @@ def complete_bucket(ctx: click.Context, _: click.Parameter, incomplete: str) -> 
     return _completion_items(_find_names_with_timeout(ctx, incomplete, only_buckets=True))
 
 
-def complete_name(ctx: click.Context, _: click.Parameter, incomplete: str) -> Completions:
+def complete_object_name(ctx: click.Context, _: click.Parameter, incomplete: str) -> Completions:
     """Return the completions for BUCKET/KEY, one path level at a time."""
     return _completion_items(_find_names_with_timeout(ctx, incomplete))
 
@@ -37,11 +37,11 @@ def complete_folder(_ctx: click.Context, _: click.Parameter, _incomplete: str) -
     return [CompletionItem("", type="dir")]
 
 
-def complete_name_or_file(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> Completions:
+def complete_object_or_file_name(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> Completions:
     """Return the completions for BUCKET/KEY, or let the shell complete a file name if nothing in the cluster
     matches."""
     return (
-        not incomplete.startswith(("/", ".", "~")) and complete_name(ctx, parameter, incomplete)
+        not incomplete.startswith(("/", ".", "~")) and complete_object_name(ctx, parameter, incomplete)
     ) or _FILE_COMPLETION
 
 
@@ -74,12 +74,12 @@ def _run_with_timeout(seconds: float, act: Callable[[], None]) -> None:
 
 def _list_matching_names(directory: str | None, endpoint: str | None, incomplete: str, only_buckets: bool) -> list[str]:
     from api.client import listings, names
-    from api.client.endpoint import find_access
+    from api.client.endpoint import find_connection_settings
     from api.client.http import Client
 
     name = names.without_scheme(incomplete)
     scheme = incomplete.removesuffix(name)
-    with Client(find_access(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:
+    with Client(find_connection_settings(directory, endpoint), timeout_s=TIMEOUT_S, attempts=1) as client:
         bucket, slash, _ = name.partition("/")
         if not slash or only_buckets:
             end = "" if only_buckets else "/"

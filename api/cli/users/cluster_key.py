@@ -34,8 +34,8 @@ from cluster.host_files import CLUSTER_KEY
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_keys_loaded
-from cluster.local.sections import locked_for_change
-from cluster.ports import parse_listen
+from cluster.local.sections import lock_file_for_change
+from cluster.ports import parse_listen_address
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
@@ -65,7 +65,7 @@ def show(directory: str | None, as_json: bool) -> None:
     have loaded the keys."""
     config = load_cluster_config(directory)
     wait_until_keys_loaded(config)
-    keys = read_cluster_keys(_key_file(config))
+    keys = read_cluster_keys(_cluster_key_path(config))
     if as_json:
         previous_keys = [{"id": key_id(one.key).hex(), "since_s": one.since} for one in keys.previous]
         following = keys.next and key_id(keys.next).hex()
@@ -87,8 +87,8 @@ def add(directory: str | None) -> None:
     Copy the key file to the other hosts, then run `trilith cluster-key rotate` on each host.
     """
     config = load_cluster_config(directory)
-    file = _key_file(config)
-    with locked_for_change(file.with_name(f"{file.name}.lock")):
+    file = _cluster_key_path(config)
+    with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         sharing = ChangePublisher(config, needs_all=True)
         _add_next_cluster_key(config, read_cluster_keys(file), sharing)
     step = (
@@ -96,7 +96,7 @@ def add(directory: str | None) -> None:
         if sharing.is_shared
         else "copy it to each host with an API process or a steward"
     )
-    click.echo(f"{_key_file_for_display(config)} has the next key; {step}")
+    click.echo(f"{_cluster_key_display_path(config)} has the next key; {step}")
 
 
 @cluster_key.command()
@@ -104,8 +104,8 @@ def add(directory: str | None) -> None:
 def rotate(directory: str | None) -> None:
     """Replace the cluster key on all hosts, and re-encrypt all secret keys and KMS keys with the new one."""
     config = load_cluster_config(directory)
-    file = _key_file(config)
-    with locked_for_change(file.with_name(f"{file.name}.lock")):
+    file = _cluster_key_path(config)
+    with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         _run_with_metadata_client(config, lambda meta: _require_feature_level(meta, config))
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
@@ -114,8 +114,8 @@ def rotate(directory: str | None) -> None:
             sharing.publish_local_files(CLUSTER_KEY)
             if count := _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config)):
                 click.echo(
-                    f"{_key_file_for_display(config)} already had a new key; {count} more secret keys were encrypted "
-                    "with it"
+                    f"{_cluster_key_display_path(config)} already had a new key; "
+                    f"{count} more secret keys were encrypted with it"
                 )
                 return
         if keys.next is None:
@@ -135,7 +135,7 @@ def rotate(directory: str | None) -> None:
         sharing.publish_local_files(CLUSTER_KEY)
         count = _run_with_metadata_client(config, lambda meta: reencrypt_secrets(meta, keys, config))
     click.echo(
-        f"{_key_file_for_display(config)} has a new key; {count} secret keys were encrypted with it. "
+        f"{_cluster_key_display_path(config)} has a new key; {count} secret keys were encrypted with it. "
         "Keep a copy of the file"
     )
     click.echo(
@@ -157,17 +157,17 @@ def remove(directory: str | None, end_sessions: bool) -> None:
     """Remove the previous cluster keys from all hosts, at least 36 hours after a rotation. Sessions that last longer
     than that become invalid."""
     config = load_cluster_config(directory)
-    file = _key_file(config)
-    with locked_for_change(file.with_name(f"{file.name}.lock")):
+    file = _cluster_key_path(config)
+    with lock_file_for_change(file.with_name(f"{file.name}.lock")):
         sharing = ChangePublisher(config, needs_all=True)
         keys = read_cluster_keys(file)
         if not keys.previous:
             # Having no previous key is not an error here, because scripts for earlier releases run this command on
             # every host.
             if sharing.is_shared:
-                click.echo(f"{_key_file_for_display(config)} has no previous key")
+                click.echo(f"{_cluster_key_display_path(config)} has no previous key")
                 return
-            raise Refused("NoFormerKey", f"{_key_file_for_display(config)} has no previous key")
+            raise Refused("NoFormerKey", f"{_cluster_key_display_path(config)} has no previous key")
         if not end_sessions and datetime.now(UTC) < _previous_keys_needed_until(keys):
             message = (
                 "temporary credentials may need the previous key until "
@@ -190,8 +190,8 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         write_cluster_keys(file, replace(keys, previous=()))
         sharing.publish_local_files(CLUSTER_KEY)
     click.echo(
-        f"{_key_file_for_display(config)} has no previous key any more; secrets and temporary credentials that were "
-        "encrypted with a previous key are refused"
+        f"{_cluster_key_display_path(config)} has no previous key any more; "
+        "secrets and temporary credentials that were encrypted with a previous key are refused"
     )
     click.echo(
         "backup files from before the rotation need the previous key: keep the old copy of the key file as long as "
@@ -215,8 +215,8 @@ def _store_previous_keys_in_backups(config: Config) -> None:
             try:
                 with open_destination(record.destination, Path(config.home), config) as destination:
                     if not any(destination.store.files("packs")):
-                        destination.choose_run(None)  # raises an error if the backup's folder is on another host
-                    destination.write_previous_keys()
+                        destination.choose_backup_run(None)  # raises an error if the backup's folder is on another host
+                    destination.write_previous_cluster_keys()
             except (TrilithError, OSError) as error:
                 again = f"trilith backup add {shlex.quote(record.destination)} --full --cluster-key-file OLD_COPY"
                 print_message(
@@ -274,21 +274,21 @@ async def _find_other_hosts(meta: Metadata, config: Config) -> list[str]:
         return others
     space = (await MetaCalls(meta, config.timings).read(GetSpace())).space
     addresses = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
-    return sorted(host for host in {parse_listen(each)[0] for each in addresses} if not is_this_host(host))
+    return sorted(host for host in {parse_listen_address(each)[0] for each in addresses} if not is_this_host(host))
 
 
 def _add_next_cluster_key(config: Config, keys: ClusterKeys, sharing: ChangePublisher) -> ClusterKeys:
     """Add the next key to the cluster key file, and wait until the API processes have loaded it."""
     if keys.next is not None:
-        raise Refused("KeyExists", f"{_key_file(config)} has the next key already")
+        raise Refused("KeyExists", f"{_cluster_key_path(config)} has the next key already")
     if len(keys.previous) >= PREVIOUS_MAX:
         raise Refused(
             "TooManyKeys",
-            f"{_key_file(config)} already has {PREVIOUS_MAX} previous keys, the maximum; "
+            f"{_cluster_key_path(config)} already has {PREVIOUS_MAX} previous keys, the maximum; "
             "run `trilith cluster-key remove` first",
         )
     keys = replace(keys, next=secrets.token_bytes(CLUSTER_KEY_BYTES))
-    write_cluster_keys(_key_file(config), keys)
+    write_cluster_keys(_cluster_key_path(config), keys)
     sharing.publish_local_files(CLUSTER_KEY)
     return keys
 
@@ -298,11 +298,11 @@ def _run_with_metadata_client[T](config: Config, act: Callable[[MetaClient], Awa
     return run_with_cluster(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
 
 
-def _key_file_for_display(config: Config) -> Path:
+def _cluster_key_display_path(config: Config) -> Path:
     return config.display_path(config.identity.cluster_key)
 
 
-def _key_file(config: Config) -> Path:
+def _cluster_key_path(config: Config) -> Path:
     return config.path(config.identity.cluster_key)
 
 

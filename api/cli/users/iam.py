@@ -5,9 +5,9 @@ from typing import Any
 from urllib.parse import quote
 
 from api.cli.output import print_message
-from api.client.endpoint import find_access
+from api.client.endpoint import find_connection_settings
 from api.client.http import Client
-from api.client.ports import find_operator_access
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
 from api.client.s3 import S3Client, call_iam, server_reason_of
 from api.protocols.s3.protocol import xml
@@ -19,7 +19,7 @@ class IamClient:
     caller's access key."""
 
     def __init__(self, directory: str | None, endpoint: str | None) -> None:
-        access = find_access(directory, endpoint)
+        access = find_connection_settings(directory, endpoint)
         self._folder = access.directory
         self._client = S3Client(access, service="iam")
 
@@ -61,12 +61,15 @@ class IamClient:
         except Refused as error:
             if error.code != "NoSuchEntity":
                 raise
-            if self._folder is None or self._client.access_key != find_access(str(self._folder), None).access_key:
+            if (
+                self._folder is None
+                or self._client.access_key != find_connection_settings(str(self._folder), None).access_key
+            ):
                 advice = (
                     "if the user has a separate account, run this command with the root key on a host of the cluster"
                 )
                 raise Refused(error.code, f"this account has no user {user!r}; {advice}", detail=error.detail) from None
-            with Client(find_operator_access(str(self._folder), None)) as operator:
+            with Client(find_operator_port_settings(str(self._folder), None)) as operator:
                 response = operator.send_json("PUT", f"/users/{quote(user, safe='')}", {"own_account": False})
                 response.body()
                 if warning := response.headers.get("x-warning"):

@@ -184,7 +184,7 @@ def change(access_key: str, active: bool | None, expires: int | None, cluster: S
         body["expires"] = _iso_time_from_now(expires) if expires else None
     if not body:
         raise click.UsageError("nothing to change; give --inactive, --active or --expires")
-    cluster.operator().send_json("PUT", _key_path(access_key), body).body()
+    cluster.operator().send_json("PUT", _access_key_api_path(access_key), body).body()
     print_json({"access_key": access_key, **body}) if as_json else click.echo(
         f"changed {escape_for_terminal(access_key)}"
     )
@@ -195,7 +195,7 @@ def change(access_key: str, active: bool | None, expires: int | None, cluster: S
 @uses_operator_port
 def rm(access_key: str, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the key ACCESS_KEY."""
-    cluster.operator().call("DELETE", _key_path(access_key)).body()
+    cluster.operator().call("DELETE", _access_key_api_path(access_key)).body()
     print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(
         f"removed {escape_for_terminal(access_key)}"
     )
@@ -322,7 +322,7 @@ def list_all_users(client: Client) -> Iterator[DetailedUserEntry]:
         after = page.next
 
 
-def _key_path(access_key: str) -> str:
+def _access_key_api_path(access_key: str) -> str:
     return f"/keys/{quote(access_key, safe='')}"
 
 

@@ -12,8 +12,8 @@ from api.cli.grammar import CommandGroup
 from api.cli.options import (
     TEXT,
     SelectedCluster,
+    apply_option_decorators,
     uses_operator_port,
-    with_options,
     yes_option,
 )
 from api.cli.output import confirm, print_json, print_message, progress_meter
@@ -21,7 +21,7 @@ from api.client.http import Client, decode
 from api.client.progress import escape_for_terminal
 from api.core.kms.schema import NamedKeyEntry, NamedKeyList
 from cluster.errors import Refused
-from cluster.input_files import read_required, read_secret, read_text
+from cluster.input_files import read_nonempty_file, read_secret, read_text
 from cluster.text import plural
 
 _POLL_S = 0.5
@@ -79,7 +79,7 @@ def _kms_key_options[**P, R](function: Callable[P, R]) -> Callable[P, R]:
             "--vault-cert", "certificate", metavar="FILE", help="Client certificate for Vault, followed by its key."
         ),
     )
-    return with_options(function, options)
+    return apply_option_decorators(function, options)
 
 
 @kms.command()
@@ -117,7 +117,7 @@ def ls(cluster: SelectedCluster, as_json: bool) -> None:
         print_json(found)
         return
     for entry in found.keys:
-        click.echo("\n".join(_key_lines(entry)))
+        click.echo("\n".join(_kms_key_output_lines(entry)))
         if entry.warning:
             click.echo(escape_for_terminal(f"  {entry.warning}"))
     for name, count in found.unreadable.items():
@@ -138,7 +138,7 @@ def rotate(name: str, no_wait: bool, cluster: SelectedCluster, as_json: bool) ->
         entry = decode(client.send_json("POST", f"{_kms_key_path(name)}/rotate", {}, idempotent=False), NamedKeyEntry)
         warning = entry.warning
         if not no_wait and not entry.problem:
-            entry = _wait_for_rewrap(client, entry)
+            entry = _wait_until_data_keys_rewrapped(client, entry)
             entry.warning = warning
     _print_key(entry, as_json=as_json)
     if not entry.outdated and not as_json:
@@ -200,7 +200,7 @@ def _kms_request_body(users: tuple[str, ...], **options: str | None) -> dict[str
     vault = {name: value for name, value in options.items() if value is not None}
     for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
         if name in vault:
-            vault[name] = read_required(read_secret if name == "secret" else read_text, vault[name], what).strip()
+            vault[name] = read_nonempty_file(read_secret if name == "secret" else read_text, vault[name], what).strip()
     if "url" in vault and not vault.keys() & {"secret", "kubernetes_role"}:
         if "role_id" in vault or not os.environ.get("VAULT_TOKEN"):
             raise click.UsageError("--vault needs --vault-token-file, or a token in the variable VAULT_TOKEN")
@@ -209,7 +209,7 @@ def _kms_request_body(users: tuple[str, ...], **options: str | None) -> dict[str
     return body | ({"users": [] if users == (_NOBODY,) else users} if users else {})
 
 
-def _wait_for_rewrap(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
+def _wait_until_data_keys_rewrapped(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
     """Poll the key until all its objects are rewrapped, and return its final state.
 
     Raises Refused if the key is disabled (NamedKeyDisabled) or cannot be used (NamedKeyUnusable).
@@ -247,10 +247,10 @@ def _require_kms_key_usable(client: Client, name: str) -> None:
 def _print_key(entry: NamedKeyEntry, *, as_json: bool) -> None:
     if entry.warning:
         print_message(f"warning: {escape_for_terminal(entry.warning)}")
-    print_json(entry) if as_json else click.echo("\n".join(_key_lines(entry)))
+    print_json(entry) if as_json else click.echo("\n".join(_kms_key_output_lines(entry)))
 
 
-def _key_lines(entry: NamedKeyEntry) -> Iterator[str]:
+def _kms_key_output_lines(entry: NamedKeyEntry) -> Iterator[str]:
     uses = plural(entry.versions, "object") + (f", {plural(entry.uploads, 'upload')}" if entry.uploads else "")
     state = "enabled" if entry.enabled else "disabled"
     yield escape_for_terminal(f"{entry.name}  {state}  version {entry.version}  {uses}  {entry.arn}")

@@ -7,10 +7,10 @@ from api.cli.options import TEXT, dir_option, json_option, load_cluster_config
 from api.cli.output import print_json, print_message
 from api.cli.users.iam import IamClient
 from api.client.progress import escape_for_terminal
-from api.core.access.external import iam_name_for_external
+from api.core.access.external import iam_name_for_external_identity
 from api.protocols.iam.ldap.directory import Directory, DirectoryEntry
 from cluster.errors import Refused, TrilithError, suppress_refused
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 
 
 @click.group(cls=CommandGroup)
@@ -27,10 +27,10 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
     config = load_cluster_config(directory)
     if not config.ldap.urls:
         raise Refused("BadConfig", "ldap.urls is not set; `trilith settings set --file FILE` sets the section [ldap]")
-    set_proxy(config.outbound)
+    apply_outbound_config(config.outbound)
     if name is None:
         for url in config.ldap.urls:
-            Directory(config).check_server(url)
+            Directory(config).check_bind_and_search(url)
             click.echo(f"{url} works", err=as_json)
         if as_json:
             print_json({"working": config.ldap.urls})
@@ -58,10 +58,10 @@ def try_directory(name: str | None, directory: str | None, as_json: bool) -> Non
 def _policies_attached_in_iam(person: DirectoryEntry, directory: str | None) -> set[str]:
     found = set[str]()
     with IamClient(directory, None) as iam:
-        groups = {*map(iam_name_for_external, person.groups)}.intersection(
+        groups = {*map(iam_name_for_external_identity, person.groups)}.intersection(
             iam.list_result_values("ListGroups", "Groups", "GroupName")
         )
-        for kind, name in (("User", iam_name_for_external(person.dn)), *(("Group", one) for one in groups)):
+        for kind, name in (("User", iam_name_for_external_identity(person.dn)), *(("Group", one) for one in groups)):
             which = {f"{kind}Name": name}
             with suppress_refused("NoSuchEntity"):
                 found.update(

@@ -5,12 +5,12 @@ from urllib.parse import unquote
 
 import click
 
-from api.cli.options import TEXT, SelectedCluster, read_document, uses_object_port
+from api.cli.options import TEXT, SelectedCluster, read_json_or_xml_file, uses_object_port
 from api.cli.output import print_json
 from api.cli.shell.names import complete_file
 from api.cli.users.iam import IamClient
 from api.client.progress import escape_for_terminal
-from api.protocols.iam.entities.aws_policies import overrides_built_in
+from api.protocols.iam.entities.aws_policies import overrides_built_in_policy
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.text import decode_text, plural
@@ -24,7 +24,7 @@ _BUILT_IN_ARN_PREFIX = "arn:aws:iam::aws:"
 def show_all(cluster: SelectedCluster, as_json: bool) -> None:
     """List the named policies, and the users, groups and roles that they are attached to."""
     with IamClient(*cluster) as iam:
-        found = [(each, _attached_identities(iam, each)) for each in _list_policies(iam)]
+        found = [(each, _identities_with_policy(iam, each)) for each in _list_policies(iam)]
     if as_json:
         print_json(
             {
@@ -56,7 +56,7 @@ def add(name: str, file: str, force: bool, cluster: SelectedCluster, as_json: bo
     groups.
     """
     try:
-        document = decode_text(read_document(file, "policy"))
+        document = decode_text(read_json_or_xml_file(file, "policy"))
     except ValueError as error:
         raise Refused("MalformedPolicy", f"{file} is not text: {error}") from None
     with IamClient(*cluster) as iam:
@@ -68,7 +68,7 @@ def add(name: str, file: str, force: bool, cluster: SelectedCluster, as_json: bo
             if not force:
                 raise Refused(error.code, f"there is a policy {name!r} already; --force replaces it") from None
             arn = _policy_arn(_find_policy(iam, name, to_change=True))
-            _drop_old_versions(iam, arn, keep=POLICY_VERSIONS_MAX - 2)
+            _delete_old_policy_versions(iam, arn, keep=POLICY_VERSIONS_MAX - 2)
             iam.call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=document, SetAsDefault="true")
     print_json({"name": name, "set": True}) if as_json else click.echo(f"stored the policy {escape_for_terminal(name)}")
 
@@ -129,13 +129,13 @@ def remove_policy(iam: IamClient, name: str) -> None:
     (DeleteConflict).
     """
     policy = _find_policy(iam, name, to_change=True)
-    if holders := _attached_identities(iam, policy):
+    if holders := _identities_with_policy(iam, policy):
         message = (
             f"the policy {name!r} is still attached to {plural(len(holders), 'identity', 'identities')}: "
             f"{', '.join(holders)}"
         )
         raise Refused("DeleteConflict", f"{message}; detach it first with `trilith policy detach`")
-    _drop_old_versions(iam, _policy_arn(policy), keep=0)
+    _delete_old_policy_versions(iam, _policy_arn(policy), keep=0)
     iam.call("DeletePolicy", PolicyArn=_policy_arn(policy))
 
 
@@ -157,7 +157,7 @@ def _find_policy(iam: IamClient, name: str, *, to_change: bool = False) -> xml.N
     found = [
         each for each in _list_policies(iam) if name.lower() in (_policy_name(each).lower(), _policy_arn(each).lower())
     ]
-    if len(found) > 1 and not to_change and not overrides_built_in(name):
+    if len(found) > 1 and not to_change and not overrides_built_in_policy(name):
         message = f"several policies have the name {name!r}; write one of {', '.join(map(_policy_arn, found))}"
         raise Refused("InvalidArgument", message)
     if found:
@@ -166,7 +166,7 @@ def _find_policy(iam: IamClient, name: str, *, to_change: bool = False) -> xml.N
     raise Refused("NoSuchPolicy", f"there is no policy {name!r}; {advice}", detail={"status": "404"})
 
 
-def _attached_identities(iam: IamClient, policy: xml.Node) -> list[str]:
+def _identities_with_policy(iam: IamClient, policy: xml.Node) -> list[str]:
     if policy.value("AttachmentCount") == policy.value("PermissionsBoundaryUsageCount") == "0":
         return []
     return [
@@ -178,7 +178,7 @@ def _attached_identities(iam: IamClient, policy: xml.Node) -> list[str]:
     ]
 
 
-def _drop_old_versions(iam: IamClient, arn: str, *, keep: int) -> None:
+def _delete_old_policy_versions(iam: IamClient, arn: str, *, keep: int) -> None:
     """Delete the non-default versions of a policy, except the newest `keep`."""
     versions = iam.iter_result_items("ListPolicyVersions", "Versions", PolicyArn=arn)
     old = [each.value("VersionId") or "" for each in versions if each.value("IsDefaultVersion") != "true"]

@@ -10,7 +10,7 @@ from api.cli.options import (
     BUCKET,
     TEXT,
     SelectedCluster,
-    read_document,
+    read_json_or_xml_file,
     uses_object_port,
     uses_operator_port,
 )
@@ -34,14 +34,14 @@ def policy() -> None:
     """
 
 
-def _bucket_or_name_options[F: Callable[..., Any]](function: F) -> F:
+def _bucket_or_policy_name_options[F: Callable[..., Any]](function: F) -> F:
     bucket = click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
     return bucket(
         click.option("--name", type=TEXT, help="Use this named policy instead of a bucket's policy.")(function)
     )
 
 
-def _require_bucket_or_name(bucket: str | None, name: str | None) -> None:
+def _require_bucket_or_policy_name(bucket: str | None, name: str | None) -> None:
     if (bucket is None) == (name is None):
         raise click.UsageError("give either BUCKET, or --name and a named policy")
 
@@ -58,34 +58,34 @@ def _require_bucket_or_name(bucket: str | None, name: str | None) -> None:
 @uses_object_port
 def set_policy(bucket: str, file: str, confirmed: bool, cluster: SelectedCluster, as_json: bool) -> None:
     """Set the policy of BUCKET from FILE (or standard input, -)."""
-    document = read_document(file, "policy")
+    document = read_json_or_xml_file(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
-    cluster.client().send_json("PUT", _policy_path(bucket), document, headers=headers).body()
+    cluster.client().send_json("PUT", _bucket_policy_api_path(bucket), document, headers=headers).body()
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(
         f"set the policy of {escape_for_terminal(bucket)}"
     )
 
 
 @policy.command()
-@_bucket_or_name_options
+@_bucket_or_policy_name_options
 @uses_object_port
 def show(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Print the policy of BUCKET, or a named policy."""
-    _require_bucket_or_name(bucket, name)
+    _require_bucket_or_policy_name(bucket, name)
     if bucket is None:
         with IamClient(*cluster) as iam:
             document = fetch_policy_document(iam, name or "").encode()
     else:
-        document = cluster.client().call("GET", _policy_path(bucket)).body()
+        document = cluster.client().call("GET", _bucket_policy_api_path(bucket)).body()
     click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
 @policy.command("remove")
-@_bucket_or_name_options
+@_bucket_or_policy_name_options
 @uses_object_port
 def rm(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: bool) -> None:
     """Remove the policy of BUCKET, or a named policy."""
-    _require_bucket_or_name(bucket, name)
+    _require_bucket_or_policy_name(bucket, name)
     if bucket is None:
         with IamClient(*cluster) as iam:
             remove_policy(iam, name or "")
@@ -93,7 +93,7 @@ def rm(bucket: str | None, name: str | None, cluster: SelectedCluster, as_json: 
             escape_for_terminal(f"removed the policy {name}")
         )
         return
-    cluster.client().call("DELETE", _policy_path(bucket)).body()
+    cluster.client().call("DELETE", _bucket_policy_api_path(bucket)).body()
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
         f"removed the policy of {escape_for_terminal(bucket)}"
     )
@@ -109,7 +109,7 @@ def check(file: str, bucket: str | None, trust: bool, cluster: SelectedCluster, 
     nothing."""
     if trust and bucket is not None:
         raise click.UsageError("--bucket and --trust select different kinds of policy; give only one of them")
-    document = read_document(file, "policy")
+    document = read_json_or_xml_file(file, "policy")
     with cluster.operator() as client:
         query = {"kind": "trust"} if trust else {} if bucket is None else {"bucket": bucket}
         found = decode(client.send_json("POST", "/access/check", document, query), PolicyChecked)
@@ -152,12 +152,12 @@ def explain(
         if not equals or ":" not in name:
             raise click.UsageError(f"--context {each!r} is not KEY=VALUE, such as aws:SourceIp=10.0.0.1")
         query[name] = value
-    document = b"" if file is None else read_document(file, "policy")
+    document = b"" if file is None else read_json_or_xml_file(file, "policy")
     found = decode(cluster.operator().send_json("POST", "/access/explain", document, query), Explanation)
     print_json(found) if as_json else click.echo(escape_for_terminal(found.reason))
     if found.note and not as_json:
         click.echo(f"note: {escape_for_terminal(found.note)}", err=True)
 
 
-def _policy_path(bucket: str) -> str:
+def _bucket_policy_api_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/policy"

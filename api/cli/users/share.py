@@ -12,10 +12,10 @@ import click
 from api.cli.grammar import RenamedOption
 from api.cli.options import DurationType, dir_option, json_option, version_option
 from api.cli.output import print_json, print_message
-from api.cli.shell.names import complete_name
+from api.cli.shell.names import complete_object_name
 from api.cli.users import public_folders, stored_links
 from api.client import names, objects
-from api.client.endpoint import ConnectionSettings, find_access, require_endpoint
+from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
 from api.client.http import Client
 from api.client.presigned import presigned_link
 from api.protocols.s3.auth.signing_key import EXPIRES_S_MAX
@@ -27,7 +27,7 @@ port is published."""
 
 
 @click.command()
-@click.argument("name", shell_complete=complete_name)
+@click.argument("name", shell_complete=complete_object_name)
 @click.option(
     "--expires",
     type=DurationType(never=True),
@@ -104,7 +104,7 @@ def share(
     access, shown_endpoint = _find_access_and_link_endpoint(directory, endpoint)
     with Client(access) as client:
         if revoke_id is not None:
-            return stored_links.revoke_link(client, target.bucket, revoke_id, as_json=as_json)
+            return stored_links.revoke_share_link(client, target.bucket, revoke_id, as_json=as_json)
         if private:
             return public_folders.make_folder_private(client, target, as_json=as_json)
         is_stored = not put and (is_folder or is_long or revocable)
@@ -121,7 +121,7 @@ def share(
         if public:
             public_folders.make_folder_public(client, target, origin, listing=with_listing, as_json=as_json)
         elif is_stored:
-            stored_links.create_link(client, target, lasts_s, origin, as_json=as_json)
+            stored_links.create_share_link(client, target, lasts_s, origin, as_json=as_json)
         else:
             _print_presigned_link(
                 replace(access, endpoint=origin()), "PUT" if put else "GET", target, lasts_s, as_json=as_json
@@ -162,13 +162,13 @@ def _warn_if_link_is_local(
 def _find_access_and_link_endpoint(directory: str | None, endpoint: str | None) -> tuple[ConnectionSettings, str]:
     """Return the endpoint and credentials with which this command connects, and the endpoint to put into the link."""
     if endpoint is None:
-        access = find_access(directory, None)
+        access = find_connection_settings(directory, None)
         public_url = "" if access.directory is None else load(access.directory / FILE_NAME).s3.public_url
         return access, require_endpoint(public_url) if public_url else access.endpoint
     if directory is None and os.environ.get("AWS_ACCESS_KEY_ID"):
-        access = find_access(None, endpoint)
+        access = find_connection_settings(None, endpoint)
         return access, access.endpoint
-    return find_access(directory, None), require_endpoint(endpoint)
+    return find_connection_settings(directory, None), require_endpoint(endpoint)
 
 
 def _is_loopback(host: str) -> bool:

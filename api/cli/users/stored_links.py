@@ -18,11 +18,13 @@ from api.client.progress import escape_for_terminal
 from cluster.errors import Refused
 
 
-def create_link(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
+def create_share_link(client: Client, target: Name, lasts_s: int, origin: Callable[[], str], *, as_json: bool) -> None:
     """Create and print a revocable link that is valid for `lasts_s` seconds, or forever if that is 0."""
     body = {"key": target.key, "expires_s": lasts_s, "version": target.version}
     try:
-        made = _with_url(decode(client.send_json("POST", _links_path(target.bucket), body), dict[str, Any]), origin)
+        made = _link_with_url(
+            decode(client.send_json("POST", _share_links_api_path(target.bucket), body), dict[str, Any]), origin
+        )
     except Refused as error:
         if error.code == "NoSuchKey":
             print_message("to share a folder, end its name with a slash")
@@ -41,8 +43,8 @@ def create_link(client: Client, target: Name, lasts_s: int, origin: Callable[[],
 
 def print_links_and_public_folders(client: Client, where: Name, origin: Callable[[], str], *, as_json: bool) -> None:
     """Print the stored links below a prefix, and the public folders if the caller may read the bucket's policy."""
-    found = decode(client.call("GET", _links_path(where.bucket)), dict[str, Any])["links"]
-    links, access = [_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
+    found = decode(client.call("GET", _share_links_api_path(where.bucket)), dict[str, Any])["links"]
+    links, access = [_link_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
     with suppress(Refused):
         access = decode(client.call("GET", f"{bucket_path(where.bucket)}/access"), dict[str, Any])
     whole_bucket = [{"folder": "", "listing": True}] if access.get("access") == "public-read" else []
@@ -73,21 +75,21 @@ def print_links_and_public_folders(client: Client, where: Name, origin: Callable
         )
 
 
-def revoke_link(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
+def revoke_share_link(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:
     """Revoke a stored link. `link_id` is the link's id or its entire URL."""
     link_id = link_id.rpartition("=")[2][:12] if "=" in link_id else link_id
-    client.call("DELETE", f"{_links_path(bucket)}/{quote(link_id, safe='')}").body()
+    client.call("DELETE", f"{_share_links_api_path(bucket)}/{quote(link_id, safe='')}").body()
     if as_json:
         print_json({"withdrawn": link_id})
     else:
         print_message(f"revoked the link {link_id}")
 
 
-def _links_path(bucket: str) -> str:
+def _share_links_api_path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/links"
 
 
-def _with_url(link: dict[str, Any], origin: Callable[[], str]) -> dict[str, Any]:
+def _link_with_url(link: dict[str, Any], origin: Callable[[], str]) -> dict[str, Any]:
     path = link.pop("path")
     return {"url": path and origin() + path, **link}
 

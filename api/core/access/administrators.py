@@ -8,7 +8,7 @@ policies are read again for each request, and the call's reads and commits confi
 from api.core.access.call import Call
 from api.core.access.keyring import Keyring
 from api.core.access.policies.actions import CLUSTER_ACTIONS
-from api.core.access.policies.decision import Decision, decide_for_caller
+from api.core.access.policies.decision import Decision, decide_by_caller_policies
 from api.core.access.principal import Context, Principal, access_denied_error
 from metaraft.protocol.client import AccessMetadata
 
@@ -34,7 +34,7 @@ class AdminAuthorizer:
                     call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True
                 )
                 call.update_principal(principal)
-                if call.authorization.is_unchanged(self._meta, revision):
+                if call.authorization.are_rules_unchanged_since(self._meta, revision):
                     break
             call.notes.decision = decision = self._decide(principal, action, context)
             if not decision.allowed:
@@ -57,4 +57,4 @@ class AdminAuthorizer:
         assert action in CLUSTER_ACTIONS, action
         if principal.name != self._keyring.root:
             return Decision(False, "nothing", "the account of the root key")
-        return decide_for_caller(principal.caller, action, "*", context.facts())
+        return decide_by_caller_policies(principal.caller, action, "*", context.facts())

@@ -17,7 +17,7 @@ _CACHE_MAX = 1024
 _READ_ACTION_PREFIXES = ("s3:Get", "s3:List", READ_SNAPSHOTS)
 
 
-class AliasResolver:
+class SnapshotAliasResolver:
     """Resolves snapshot aliases to their buckets, with a cache.
 
     An alias never refers to a different bucket, so the cache is never wrong. A cached alias may have been deleted, but
@@ -28,7 +28,7 @@ class AliasResolver:
         self._meta = meta
         self._names: dict[str, str] = {}
 
-    async def bucket_of(self, name: str, call: Call) -> str:
+    async def bucket_of_alias(self, name: str, call: Call) -> str:
         """Return the name of the bucket behind an alias, or the name itself if it is not an alias. Raises Refused
         (NoSuchBucket), Unavailable."""
         if name in self._names or parse_alias(name) is None:
@@ -40,7 +40,7 @@ class AliasResolver:
         return bucket.name
 
 
-def check_read_only(action: str, alias: str, call: Call) -> None:
+def check_alias_action_is_read_only(action: str, alias: str, call: Call) -> None:
     """Check that an action on an alias only reads. Raises Refused (AccessDenied) otherwise."""
     if not action.startswith(_READ_ACTION_PREFIXES):
         call.notes.record_denial("a snapshot alias is read-only")

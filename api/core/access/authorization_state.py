@@ -20,7 +20,7 @@ from typing import Protocol
 
 import msgspec
 
-from metaraft.protocol.envelope import AuthorizedObjects, ObjectName, access_attributes
+from metaraft.protocol.envelope import AuthorizedObjects, ObjectName, authorization_attributes
 from metaraft.protocol.iam.changes import AccessChanges, Subject
 from metaraft.protocol.model import Version
 
@@ -66,9 +66,11 @@ class AuthorizationState[C](msgspec.Struct):
     @property
     def objects(self) -> AuthorizedObjects:
         """The objects that the decisions depend on, with their access attributes, for a commit to verify."""
-        return tuple([(name, access_attributes(self._versions[name])) for name in self._decisive])
+        return tuple([(name, authorization_attributes(self._versions[name])) for name in self._decisive])
 
-    async def depend_on_object(self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]) -> Version | None:
+    async def record_dependency_on_object(
+        self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]
+    ) -> Version | None:
         """Record that a decision depends on an object, and return the version that the call last read. If the call has
         not read the object, call `read`."""
         if name not in self._versions:
@@ -85,12 +87,12 @@ class AuthorizationState[C](msgspec.Struct):
         if (
             self._decisive
             and name in self._decisive
-            and access_attributes(version) != access_attributes(self._versions[name])
+            and authorization_attributes(version) != authorization_attributes(self._versions[name])
         ):
             self.revision = _OUTDATED
         self._versions[name] = version
 
-    def forget_objects(self) -> None:
+    def forget_object_versions(self) -> None:
         """Forget the recorded object versions, so that later decisions read their objects again."""
         self._versions.clear()
         self._decisive.clear()
@@ -98,21 +100,21 @@ class AuthorizationState[C](msgspec.Struct):
     def add_decision(self, rules: AccessChangeSource, recheck: Recheck[C], revision: int) -> None:
         """Record a decision, and the function that repeats it. If the rules behind any decision change, all decisions
         are repeated."""
-        self.revision = _older_revision(self.revision, revision) if self._rechecks else revision
+        self.revision = _older_access_revision(self.revision, revision) if self._rechecks else revision
         self._rules = rules
         self._rechecks.append(recheck)
 
-    def is_unchanged(self, rules: AccessChangeSource, since: int) -> bool:
+    def are_rules_unchanged_since(self, rules: AccessChangeSource, since: int) -> bool:
         """Return whether none of the users, keys and buckets that the decisions depend on has changed after the access
         revision `since`, as far as this process knows.
 
         If so, all rules that were read since that revision were in force at the same moment.
         """
-        return rules.access_changes.are_unchanged_since(self.subjects, since)
+        return rules.access_changes.are_rules_unchanged_since_revision(self.subjects, since)
 
-    def is_outdated(self) -> bool:
+    def has_outdated_decisions(self) -> bool:
         """Return whether the rules behind any decision have changed, as far as this process knows."""
-        return self._rules is not None and not self._rules.access_changes.are_unchanged_since(
+        return self._rules is not None and not self._rules.access_changes.are_rules_unchanged_since_revision(
             self.subjects, self.revision
         )
 
@@ -120,12 +122,12 @@ class AuthorizationState[C](msgspec.Struct):
         """Authorize the call again with the current rules. Raises Refused if it is not allowed any more, and
         Unavailable."""
         while self._rules is not None:
-            self.revision = reduce(_older_revision, [await recheck(call) for recheck in self._rechecks])
-            if self.is_unchanged(self._rules, self.revision):
+            self.revision = reduce(_older_access_revision, [await recheck(call) for recheck in self._rechecks])
+            if self.are_rules_unchanged_since(self._rules, self.revision):
                 return
 
 
-def _older_revision(one: int, other: int) -> int:
+def _older_access_revision(one: int, other: int) -> int:
     """Return the older of the access revisions of two decisions.
 
     If only one revision is 0 (feature level 1), return `_OUTDATED`, because a commit with revision 0 would not be

@@ -19,7 +19,7 @@ from functools import partial
 import trio
 
 from api.core.access.administrators import AdminAuthorizer
-from api.core.access.aliases import AliasResolver, check_read_only
+from api.core.access.aliases import SnapshotAliasResolver, check_alias_action_is_read_only
 from api.core.access.authorization_state import AuthorizationState
 from api.core.access.call import Call
 from api.core.access.check import Check
@@ -28,12 +28,16 @@ from api.core.access.identities import BUCKET_TAGS, bucket_rules, decode_bucket_
 from api.core.access.keyring import Keyring
 from api.core.access.policies.acl import DELETE_ACTIONS, owner_of_new_object
 from api.core.access.policies.actions import READ_SNAPSHOTS
-from api.core.access.policies.condition_keys import depends_on_client, key_applies_to_action, tag_keys
+from api.core.access.policies.condition_keys import (
+    condition_key_depends_on_client,
+    key_applies_to_action,
+    prefixed_tag_condition_keys,
+)
 from api.core.access.policies.decision import UPLOAD_INITIATOR_ACTIONS, Caller, Decision, StoredObject, decide
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy
-from api.core.access.policies.folders import decide_for_prefix
-from api.core.access.policies.listings import OBJECT_READ_ACTIONS, decide_listing
+from api.core.access.policies.folders import decide_access_to_key_prefix
+from api.core.access.policies.listings import OBJECT_READ_ACTIONS, decide_if_caller_may_list_key
 from api.core.access.policies.statements import Statement
 from api.core.access.principal import (
     ConditionValues,
@@ -120,7 +124,7 @@ class Authorizer:
         self._meta = meta
         self._keyring = keyring
         self._may_exist = may_exist
-        self._aliases = AliasResolver(meta)
+        self._aliases = SnapshotAliasResolver(meta)
         self._buckets: dict[str, _CachedBucket] = {}
 
     async def require(
@@ -183,16 +187,19 @@ class Authorizer:
 
         The rules are as recent as the call's last read, and later reads do not repeat the decision.
         """
-        check = await self._resolve_alias(Check(action, bucket, prefix, context, is_folder=True), call)
+        check = await self._resolve_snapshot_alias(Check(action, bucket, prefix, context, is_folder=True), call)
         caller, known = await self._read_caller_and_bucket_rules(check.bucket, call)
-        if known.rules.needs_object(action) and not caller.superuser:  # another account may own some of the objects
+        # Another account may own some of the objects.
+        if known.rules.needs_object_owner_and_acl(action) and not caller.superuser:
             return False
         return (await self._evaluate_rules(caller, check, call, known)).allowed
 
-    async def allows_for_versions(self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call) -> list[bool]:
+    async def check_access_to_listed_versions(
+        self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call
+    ) -> list[bool]:
         """Return whether each check on a listed version of one bucket is allowed, using the tags and ACLs from the
         call's last read."""
-        name = await self._aliases.bucket_of(bucket, call)
+        name = await self._aliases.bucket_of_alias(bucket, call)
         caller, known = await self._read_caller_and_bucket_rules(name, call)
         aside, verdicts = replace(call, authorization=AuthorizationState()), []
         for check, version in listed:
@@ -204,7 +211,7 @@ class Authorizer:
         call.is_conditional |= aside.is_conditional
         return verdicts
 
-    async def allows_for_buckets(
+    async def check_access_to_listed_buckets(
         self, listed: BucketsFound, requested: Sequence[tuple[str, str]], call: Call, context: Context
     ) -> list[list[bool]]:
         """Return, for each listed bucket, whether the caller may perform each (action, key) pair in `requested`.
@@ -253,8 +260,8 @@ class Authorizer:
                 await self._current_principal(call, fresh=False),
                 await self._get_bucket_rules(bucket, call, fresh=False),
             )
-            if call.authorization.is_unchanged(self._meta, revision):
-                call.check_same_bucket(known.row)
+            if call.authorization.are_rules_unchanged_since(self._meta, revision):
+                call.check_bucket_not_recreated(known.row)
                 return principal.caller, known
 
     async def authorize_read(self, name: ObjectName, call: Call, context: Context) -> None:
@@ -278,23 +285,23 @@ class Authorizer:
         if error.code in MISSING_OBJECT_CODES:
             await self._authorize_check(Check("s3:ListBucket", bucket, "", context, listed=key), call)
 
-    async def authorize_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
+    async def authorize_any_of_actions(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
         """Check that the caller may perform at least one of the actions on some object of the bucket, or on anything if
         `bucket` is empty.
 
         Use it for requests whose body lists the resources, so that the body of a hopeless request is not read. A call
         to `require` must follow. Raises Refused like `require`.
         """
-        if bucket.endswith(ALIAS_SUFFIX) and await self._aliases.bucket_of(bucket, call) != bucket:
-            check_read_only(actions[0], bucket, call)
+        if bucket.endswith(ALIAS_SUFFIX) and await self._aliases.bucket_of_alias(bucket, call) != bucket:
+            check_alias_action_is_read_only(actions[0], bucket, call)
         fresh = False
         while True:
             revision = self._meta.access_revision
             rules = (await self._get_bucket_rules(bucket, call, fresh=fresh)).rules if bucket else None
             principal = await self._current_principal(call, fresh=fresh and not bucket)
-            if _may_perform_any(actions, principal.caller, rules):
+            if _may_perform_any_action(actions, principal.caller, rules):
                 return
-            if fresh and call.authorization.is_unchanged(self._meta, revision):
+            if fresh and call.authorization.are_rules_unchanged_since(self._meta, revision):
                 call.notes.record_denial(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
                 raise access_denied_error(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
@@ -325,10 +332,10 @@ class Authorizer:
         """The newest access revision (the version number of the cluster's access rules) that this process has seen."""
         return self._meta.access_revision
 
-    def has_same_rules(self, bucket: str, since: int) -> bool:
+    def are_bucket_rules_unchanged(self, bucket: str, since: int) -> bool:
         """Return whether the rules of a bucket have certainly not changed between the access revision `since` and the
         newest known revision."""
-        return self._meta.access_changes.are_unchanged_since((bucket_subject(bucket),), since)
+        return self._meta.access_changes.are_rules_unchanged_since_revision((bucket_subject(bucket),), since)
 
     async def check_bucket_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
         """Validate the rules of a bucket with `accept`, which refuses by raising an error, and return the rules.
@@ -339,18 +346,18 @@ class Authorizer:
         if bucket.endswith(ALIAS_SUFFIX):
             # Check that the snapshot alias still exists, which the cache cannot show.
             await call.read(self._meta, GetBucket(bucket))
-            bucket = await self._aliases.bucket_of(bucket, call)
+            bucket = await self._aliases.bucket_of_alias(bucket, call)
 
         async def accept_again(call: Call) -> int:
             revision = self._meta.access_revision
-            return max(revision, (await self._validate_rules(bucket, call, accept)).revision)
+            return max(revision, (await self._validate_bucket_rules(bucket, call, accept)).revision)
 
         revision = self._meta.access_revision
-        known = await self._validate_rules(bucket, call, accept)
+        known = await self._validate_bucket_rules(bucket, call, accept)
         call.authorization.add_decision(self._meta, accept_again, max(revision, known.revision))
         return known.rules
 
-    async def _validate_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _CachedBucket:
+    async def _validate_bucket_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _CachedBucket:
         if (known := self._cached_bucket_rules(bucket, call)) is not None:
             try:
                 accept(known.rules)
@@ -371,11 +378,11 @@ class Authorizer:
         """Authorize one check, and return the access revision of the rules that allowed it. Raises Refused if the check
         is denied."""
         if check.bucket.endswith(ALIAS_SUFFIX):
-            check = await self._resolve_alias(check, call)
+            check = await self._resolve_snapshot_alias(check, call)
         fresh, arn = False, check.arn
         call.notes.record_action(check.action, arn)
         if check.alias:
-            check_read_only(check.action, check.alias, call)
+            check_alias_action_is_read_only(check.action, check.alias, call)
         while True:
             revision = self._meta.access_revision
             try:
@@ -385,7 +392,7 @@ class Authorizer:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # a missing bucket needs no protection, and the operation itself reports the error
                 raise
-            if not call.authorization.is_unchanged(self._meta, revision):
+            if not call.authorization.are_rules_unchanged_since(self._meta, revision):
                 continue  # the rules changed during the decision and may be inconsistent, so decide again
             if decision.allowed or fresh:
                 call.notes.record_decision(check.action, arn, decision, allowed=decision.allowed)
@@ -400,9 +407,9 @@ class Authorizer:
                 raise missing or access_denied_error(call.principal, f"do {check.action.removeprefix('s3:')}", past)
             fresh = True
 
-    async def _resolve_alias(self, check: Check, call: Call) -> Check:
+    async def _resolve_snapshot_alias(self, check: Check, call: Call) -> Check:
         """Return the check with a snapshot alias replaced by its bucket. Raises Refused (NoSuchBucket), Unavailable."""
-        name = await self._aliases.bucket_of(check.bucket, call)
+        name = await self._aliases.bucket_of_alias(check.bucket, call)
         return check if name == check.bucket else replace(check, bucket=name, alias=check.bucket)
 
     async def _missing_object_error(self, check: Check, call: Call) -> Refused | None:
@@ -426,9 +433,9 @@ class Authorizer:
 
         `call` belongs to the operator who asks. Raises Refused (NoSuchBucket), Unavailable.
         """
-        check = await self._resolve_alias(check, call)
+        check = await self._resolve_snapshot_alias(check, call)
         if check.alias:
-            check_read_only(check.action, check.alias, call)
+            check_alias_action_is_read_only(check.action, check.alias, call)
         known = await self._read_and_cache_bucket(check.bucket, call) if check.needs_bucket_rules else None
         if known is not None and policy is not None:
             known = replace(known, rules=replace(known.rules, policy=policy))
@@ -457,12 +464,12 @@ class Authorizer:
             keys |= rules.policy.condition_keys
             if keys and caller.kind == "anonymous":
                 used = rules.policy.relevant_condition_keys(check.action, check.arn, caller.principal_names)
-                call.is_conditional |= any(map(depends_on_client, used))
+                call.is_conditional |= any(map(condition_key_depends_on_client, used))
         facts = await self._load_condition_keys(keys, check, row, call) if keys else {}
         if check.listed:
-            return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
+            return decide_if_caller_may_list_key(caller, check.action, check.arn, facts, rules, check.listed)
         if check.is_folder and rules is not None:
-            return decide_for_prefix(caller, check.action, check.arn, facts, rules)
+            return decide_access_to_key_prefix(caller, check.action, check.arn, facts, rules)
         stored = None
         if known is not None and check.key:
             needs_tags = bool(keys) and any(key.startswith(_EXISTING_TAG) for key in keys)
@@ -470,14 +477,16 @@ class Authorizer:
                 stored = StoredObject(
                     self._owner_of_new_object(caller.account, known.rules), _acl_of_new_object(caller, known.rules)
                 )
-            elif check.alias and (needs_tags or known.rules.needs_object(check.action)):
+            elif check.alias and (needs_tags or known.rules.needs_object_owner_and_acl(check.action)):
                 return await self._decide_for_snapshot_object(caller, check, call, known, facts, needs_tags=needs_tags)
-            elif needs_tags or known.rules.needs_object(check.action):
+            elif needs_tags or known.rules.needs_object_owner_and_acl(check.action):
                 named = ObjectName(check.bucket, check.key, check.version)
-                version = await call.authorization.depend_on_object(named, partial(self._read_version, named, call))
+                version = await call.authorization.record_dependency_on_object(
+                    named, partial(self._read_version, named, call)
+                )
                 if version is not None:
-                    stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
-                    facts |= tag_keys("s3:existingobjecttag", version.tags)
+                    stored = StoredObject(self.object_owner_account(version, known.row), version.acl or ())
+                    facts |= prefixed_tag_condition_keys("s3:existingobjecttag", version.tags)
         decision = decide(caller, check.action, check.arn, facts, rules, stored)
         if (
             decision.by == "nothing"
@@ -498,7 +507,9 @@ class Authorizer:
         facts = self._request_condition_keys(check, row)
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)
-            facts |= tag_keys("aws:resourcetag", tags) | tag_keys("s3:buckettag", tags)
+            facts |= prefixed_tag_condition_keys("aws:resourcetag", tags) | prefixed_tag_condition_keys(
+                "s3:buckettag", tags
+            )
         if not ENCRYPTION_KEYS.isdisjoint(keys):
             if check.upload is not None and check.action == "s3:PutObject":
                 upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
@@ -506,7 +517,7 @@ class Authorizer:
             facts = with_key_arn(facts, self._key_arn)
         if _COPY_SOURCE in keys and isinstance(source := facts.get(_COPY_SOURCE), str):
             name, slash, key = source.partition("/")
-            facts[_COPY_SOURCE] = await self._aliases.bucket_of(name, call) + slash + key
+            facts[_COPY_SOURCE] = await self._aliases.bucket_of_alias(name, call) + slash + key
         return facts
 
     async def _decide_for_snapshot_object(
@@ -529,10 +540,10 @@ class Authorizer:
         if version is None:
             return decide(caller, check.action, check.arn, facts, known.rules)
         acl = tuple(grant for grant in version.acl or () if grant.grantee == known.row.owner)
-        stored = StoredObject(self.owner_of(version, known.row), acl)
+        stored = StoredObject(self.object_owner_account(version, known.row), acl)
 
         def decide_with_tags(tags: Mapping[str, str]) -> Decision:
-            tagged = {**facts, **tag_keys("s3:existingobjecttag", tags)}
+            tagged = {**facts, **prefixed_tag_condition_keys("s3:existingobjecttag", tags)}
             return decide(caller, check.action, check.arn, tagged, known.rules, stored)
 
         if needs_tags:
@@ -594,7 +605,9 @@ class Authorizer:
         known = self._buckets.get(name)
         if known is None or not known.revision:
             return None
-        return known if self._meta.access_changes.are_unchanged_since((subject,), known.revision) else None
+        return (
+            known if self._meta.access_changes.are_rules_unchanged_since_revision((subject,), known.revision) else None
+        )
 
     async def _read_and_cache_bucket(self, name: str, call: Call) -> _CachedBucket:
         try:
@@ -643,7 +656,7 @@ class Authorizer:
         except Refused:
             return None
 
-    def owner_of(self, version: Version, bucket: Bucket) -> str:
+    def object_owner_account(self, version: Version, bucket: Bucket) -> str:
         """Return the canonical id of the account that owns an object, assuming that the bucket does not enforce
         BucketOwnerEnforced."""
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
@@ -668,7 +681,7 @@ def _any_statement_may_match(statements: list[Statement], arn: str) -> bool:
     return False
 
 
-def _may_perform_any(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
+def _may_perform_any_action(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
     """Return whether the caller may perform one of the actions on some resource, ignoring resources and conditions."""
 
     def allows(policy: Policy) -> bool:

@@ -102,7 +102,9 @@ class Authenticator:
 
         known = await self._verify_key_or_session(claim.access_key, matches, request)
         check_signature_time(claim)
-        _reject_replay(claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes)
+        _reject_replayed_signature(
+            claim, self._used_by_reads if request.method in ("GET", "HEAD") else self._used_by_writes
+        )
         if (ticket := current_ticket.get()) is not None:
             await ticket.admit(request, known.principal)
         key = RequestKey(known.secret, claim.nonce)
@@ -135,7 +137,7 @@ class Authenticator:
                 access_key, matches, request.deadline, request.request_id, request.notes
             )
         try:
-            known = await self._keyring.open_session(
+            known = await self._keyring.decrypt_session_token(
                 access_key, token, deadline=request.deadline, trace_id=request.request_id
             )
         except Refused as error:
@@ -197,7 +199,7 @@ def check_signature_time(claim: SignedFields) -> None:
         raise Refused("RequestTimeTooSkewed", message, detail={"server_time": str(now)})
 
 
-def _reject_replay(claim: SignedFields, used: OrderedDict[int, None]) -> None:
+def _reject_replayed_signature(claim: SignedFields, used: OrderedDict[int, None]) -> None:
     """Record a signature's nonce as used. Raises Refused (RequestTimeTooSkewed) if the nonce was used before.
 
     Every release of the `trilith` command retries after that error with a new signature, so it recovers if a proxy has

@@ -27,7 +27,7 @@ _KEY_CONTEXT = "trilith 2026 idempotency key v1"
 _INVOCATION_ID_CHARS_MAX = 255
 
 
-def invocation_id(headers: Mapping[str, str]) -> str | None:
+def sdk_invocation_id(headers: Mapping[str, str]) -> str | None:
     """Return the invocation id that the AWS SDKs send with a call, or None. Retries have the same id, so they get the
     result of the first attempt."""
     value = headers.get("amz-sdk-invocation-id")
@@ -126,7 +126,7 @@ class Call(msgspec.Struct):
         From then on, the call is tied to its current buckets. Raises Refused if the call is not allowed any more, and
         Unavailable.
         """
-        if self.authorization.is_outdated():
+        if self.authorization.has_outdated_decisions():
             await self.authorization.reauthorize(self)
         self.authorization.confirmed = True
         self.seen.update(self.admitted.values())
@@ -161,7 +161,7 @@ class Call(msgspec.Struct):
 
     def _handle_recreated_bucket(self, bucket: Bucket) -> None:
         if self.admitted.get(bucket.name) in self.seen:
-            self.check_same_bucket(bucket)
+            self.check_bucket_not_recreated(bucket)
         old = self.written.get(bucket.name, bucket)
         if old.bucket_id != bucket.bucket_id and (
             old.encryption != bucket.encryption or (old.lock and not bucket.lock)
@@ -171,20 +171,20 @@ class Call(msgspec.Struct):
             self.bucket_tags.pop(bucket.name, None)
             self.guest_in.discard(bucket.name)
 
-    def check_same_bucket(self, bucket: Bucket) -> None:
+    def check_bucket_not_recreated(self, bucket: Bucket) -> None:
         """Check that a bucket is the same bucket that the call was authorized for. Raises Refused (NoSuchBucket) if it
         was recreated."""
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
             raise Refused("NoSuchBucket", f"the bucket {bucket.name!r} was deleted and recreated during the request")
 
-    def feed_origin(self) -> ChangeOrigin | None:
+    def sender_for_change_feed(self) -> ChangeOrigin | None:
         """Return what a change feed records about the call's sender, or None if no feed records it."""
         if self.recorded_client is None and not self.is_quiet:
             return None
         name = self.principal.display_name or self.principal.kind
         return ChangeOrigin(name, self.recorded_client or "", self.trace_id, self.post, self.copy, self.is_quiet)
 
-    def object_owner_in(self, bucket: str) -> str:
+    def new_object_owner_in_bucket(self, bucket: str) -> str:
         """Return the canonical id of the account that owns an object that this call writes to the bucket."""
         return self.acl_owner or self.owners.get(bucket, self.principal.name)
 

@@ -69,18 +69,18 @@ def web_user_from_claims(claims: Iterable[Claim], policies: Iterable[str]) -> We
     return WebUser(str(kept["iss"]), str(kept["aud"]), str(kept["sub"]), name, tuple(policies), tuple(kept.items()))
 
 
-def encode_user(user: ExternalUser) -> str:
+def encode_external_user(user: ExternalUser) -> str:
     """Encode an external user for the field `external` of an access key. The encoding is part of the storage format."""
     return f"{'ldap' if isinstance(user, LdapUser) else 'oidc'} {msgspec.json.encode(user).decode()}"
 
 
-def decode_user(stored: str) -> ExternalUser:
-    """Decode the result of `encode_user`. Raises ValueError if it is malformed."""
+def decode_external_user(stored: str) -> ExternalUser:
+    """Decode the result of `encode_external_user`. Raises ValueError if it is malformed."""
     kind, _, text = stored.partition(" ")
     return msgspec.json.decode(text, type=LdapUser) if kind == "ldap" else msgspec.json.decode(text, type=WebUser)
 
 
-def iam_name_for_external(identity: ExternalUser | str) -> str:
+def iam_name_for_external_identity(identity: ExternalUser | str) -> str:
     """Return the name of the IAM user or group that represents an external user or a DN. All spellings of a DN get the
     same name.
 
@@ -97,18 +97,19 @@ def iam_name_for_external(identity: ExternalUser | str) -> str:
 
 
 def is_external_iam_name(name: str) -> bool:
-    """Return whether a name has the form that `iam_name_for_external` generates for external users and groups."""
+    """Return whether a name has the form that `iam_name_for_external_identity` generates for external users and
+    groups."""
     return bool(re.fullmatch("(ldap|oidc)-[a-z0-9]{0,16}-[0-9a-f]{20}", name.lower()))
 
 
 def is_iam_name_of_external_user(name: str, stored: str) -> bool:
     """Return whether the IAM user `name` represents the LDAP or OpenID Connect user that `stored` encodes."""
     with suppress(ValueError, RecursionError):
-        return iam_name_for_external(decode_user(stored)) == name
+        return iam_name_for_external_identity(decode_external_user(stored)) == name
     return False
 
 
-def iam_path_for_external(identity: ExternalUser | str) -> str:
+def iam_path_for_external_identity(identity: ExternalUser | str) -> str:
     """Return the IAM path of the user or group that represents an external identity. The path shows the DN or the name
     to people."""
     start, shown = (
@@ -120,5 +121,5 @@ def iam_path_for_external(identity: ExternalUser | str) -> str:
 
 
 def external_name_from_iam_path(path: str) -> str:
-    """Extract the DN or the user name from a path that `iam_path_for_external` generated."""
+    """Extract the DN or the user name from a path that `iam_path_for_external_identity` generated."""
     return unquote(path[1:-1].partition("/")[2])

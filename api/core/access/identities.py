@@ -8,7 +8,7 @@ import msgspec
 from blake3 import blake3
 
 from api.core.access.policies.acl import canned_acl
-from api.core.access.policies.condition_keys import claim_keys, tag_keys
+from api.core.access.policies.condition_keys import claim_condition_keys, prefixed_tag_condition_keys
 from api.core.access.policies.decision import AttachedPolicy, Bucket, Caller
 from api.core.access.policies.document import ALLOW_ALL_POLICY, Policy, parse
 from api.core.access.policies.statements import Kind
@@ -109,7 +109,11 @@ def principal_with_policies(found: IdentityFound) -> Principal:
     """Build the principal of an access key, with all policies that apply to it."""
     key, user = found.key, found.user
     number = account_id(user.account_id)
-    facts = {"aws:username": user.name, "aws:userid": user.canonical_id, **tag_keys(_PRINCIPAL_TAG, user.tags)}
+    facts = {
+        "aws:username": user.name,
+        "aws:userid": user.canonical_id,
+        **prefixed_tag_condition_keys(_PRINCIPAL_TAG, user.tags),
+    }
     caller = Caller(
         "user" if user.account else "root",
         user.account_id,
@@ -153,7 +157,7 @@ def role_session_principal(found: RoleIdentityFound, session: Session) -> Princi
     """Build the principal of an assumed role."""
     role = found.role
     number = account_id(role.account)
-    facts = {"aws:userid": f"{role.role_id}:{session.name}", **tag_keys(_PRINCIPAL_TAG, role.tags)}
+    facts = {"aws:userid": f"{role.role_id}:{session.name}", **prefixed_tag_condition_keys(_PRINCIPAL_TAG, role.tags)}
     facts |= session_condition_keys(session)
     caller = Caller(
         "session",
@@ -173,8 +177,8 @@ def role_session_principal(found: RoleIdentityFound, session: Session) -> Princi
 
 def session_condition_keys(session: Session) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
-    facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
-    facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))
+    facts = claim_condition_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
+    facts |= prefixed_tag_condition_keys(_PRINCIPAL_TAG, dict(session.tags))
     facts |= {"aws:tokenissuetime": iso_time_in_seconds(session.issued_s * 1000), "aws:multifactorauthpresent": "false"}
     optional = {"aws:federatedprovider": session.provider, "aws:sourceidentity": session.source_identity}
     return facts | {key: value for key, value in optional.items() if value}

@@ -10,7 +10,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field, replace
 
-from api.core.access.external import ExternalUser, decode_user
+from api.core.access.external import ExternalUser, decode_external_user
 from api.core.access.identities import (
     access_key_principal,
     principal_with_policies,
@@ -19,7 +19,7 @@ from api.core.access.identities import (
 )
 from api.core.access.key_uses import KeyUseReporter
 from api.core.access.principal import Principal
-from api.core.access.sessions import Session, check_expiry, open_session
+from api.core.access.sessions import Session, check_session_not_expired, open_session
 from api.runtime.admission.request_slots import credential_lookup_slot
 from cluster.errors import Corrupt, Refused
 from cluster.identity import ACCESS_KEY, Credentials, random_credentials
@@ -98,7 +98,7 @@ class Keyring:
         if (known := self._cached_key(access_key)) is not None:
             return known
         async with credential_lookup_slot():
-            return await self._fetch_and_cache(access_key, deadline, trace_id)
+            return await self._fetch_and_cache_key(access_key, deadline, trace_id)
 
     def is_cached(self, access_key: str) -> bool:
         """Return whether an access key is in the cache, as it is after `verify_secret` if it exists. Sends no query,
@@ -123,7 +123,7 @@ class Keyring:
         `matches` must compare in constant time, and may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         found: CachedKey | None
-        current = self._current_key(access_key)
+        current = self._cached_key_if_current(access_key)
         for found in self._entries_for_valid_secrets(current):
             if matches(found.secret):
                 break
@@ -132,7 +132,7 @@ class Keyring:
             # of unknown keys from the same address.
             old = None if current else self._cache.get(access_key)
             async with credential_lookup_slot(f"user {old.principal.sender}" if old and matches(old.secret) else ""):
-                found = await self._fetch_and_cache(access_key, deadline, trace_id)
+                found = await self._fetch_and_cache_key(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None
         if self._uses is not None and access_key != self.root_key:
@@ -149,18 +149,20 @@ class Keyring:
         Corrupt.
         """
         if principal.session is not None:
-            check_expiry(principal.session, self._now())
+            check_session_not_expired(principal.session, self._now())
             return (await self._load_session(principal.session, deadline, trace_id, fresh=fresh)).principal
         if not principal.access_key:
             return principal
-        known = self._current_key(principal.access_key)
+        known = self._cached_key_if_current(principal.access_key)
         if fresh or known is None:
-            known = await self._fetch_and_cache(principal.access_key, deadline, trace_id)
+            known = await self._fetch_and_cache_key(principal.access_key, deadline, trace_id)
         if known is None or known.principal.secret != principal.secret:
             raise _key_invalid_error()
         return known.principal
 
-    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> CachedKey:
+    async def decrypt_session_token(
+        self, access_key: str, token: str, *, deadline: float, trace_id: str = ""
+    ) -> CachedKey:
         """Decrypt a session token, and return its temporary credentials. The caller must still verify the secret.
 
         Raises Refused (InvalidToken, ExpiredToken; InvalidCredentials if the session's user, access key or role is
@@ -186,13 +188,13 @@ class Keyring:
         if principal.kind == "anonymous" or (session is not None and not session.parent):
             return None
         access_key, mark = self.secret_fingerprint(principal) if session is None else (session.parent, session.mark)
-        return await self.find_by_fingerprint(access_key, mark, deadline, trace_id)
+        return await self.find_key_by_secret_fingerprint(access_key, mark, deadline, trace_id)
 
     async def _load_session(
         self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> CachedKey:
         known = self._sessions.get(session)
-        is_current = known is not None and known.revision != 0 and self._is_current(known)
+        is_current = known is not None and known.revision != 0 and self._is_cached_key_current(known)
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
         async with credential_lookup_slot(f"sessions of {session.parent or session.role_id or session.name}"):
@@ -203,9 +205,13 @@ class Keyring:
             elif session.role_id:
                 known = await self._load_role_session(session, deadline, trace_id)
             else:
-                parent = await self.find_by_fingerprint(session.parent, session.mark, deadline, trace_id, fresh=fresh)
+                parent = await self.find_key_by_secret_fingerprint(
+                    session.parent, session.mark, deadline, trace_id, fresh=fresh
+                )
                 principal = user_session_principal(parent.principal, session)
-                known = CachedKey(principal, session.secret, parent.revision, expires_at=self._cached_until(parent))
+                known = CachedKey(
+                    principal, session.secret, parent.revision, expires_at=self._session_cache_expiry(parent)
+                )
         if len(self._sessions) >= CACHE_MAX:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session] = known
@@ -224,26 +230,28 @@ class Keyring:
         principal = replace(role_session_principal(found, session), subjects=found.subjects)
         if not session.parent:
             return CachedKey(principal, session.secret, found.access_revision)
-        parent = await self.find_by_fingerprint(session.parent, session.mark, deadline, trace_id)
+        parent = await self.find_key_by_secret_fingerprint(session.parent, session.mark, deadline, trace_id)
         user = parent.principal
         principal = replace(principal, subjects=found.subjects + user.subjects, sender=user.sender, rates=user.rates)
-        return CachedKey(principal, session.secret, found.access_revision, expires_at=self._cached_until(parent))
+        return CachedKey(
+            principal, session.secret, found.access_revision, expires_at=self._session_cache_expiry(parent)
+        )
 
-    async def find_by_fingerprint(
+    async def find_key_by_secret_fingerprint(
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> CachedKey:
         """Look up an access key whose secret has the fingerprint `mark`. Raises Refused (InvalidCredentials) if the key
         is gone or its secret has changed."""
         if access_key == self.root_key or not fresh:
-            for known in self._entries_for_valid_secrets(self._current_key(access_key)):
+            for known in self._entries_for_valid_secrets(self._cached_key_if_current(access_key)):
                 if self._sealer.matches_keyed_hash(known.secret, mark):
                     return known
-        found = None if access_key == self.root_key else await self._fetch_and_cache(access_key, deadline, trace_id)
+        found = None if access_key == self.root_key else await self._fetch_and_cache_key(access_key, deadline, trace_id)
         if found is None or not self._sealer.matches_keyed_hash(found.secret, mark):
             raise _key_invalid_error()
         return found
 
-    def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
+    def replace_root_secret(self, key: Credentials, also: Iterable[str] = ()) -> bool:
         """Replace the secret of the root key, and additionally accept the secrets in `also`. Return False if nothing
         changes.
 
@@ -268,7 +276,7 @@ class Keyring:
         self._sessions.clear()
         self._generation += 1  # keeps a query that is still in progress from caching its stale result
 
-    def _cached_until(self, parent: CachedKey) -> float:
+    def _session_cache_expiry(self, parent: CachedKey) -> float:
         """Return the time until which temporary credentials created with this access key may be cached.
 
         For an LDAP or OpenID Connect user the time is short, because changes in the directory do not invalidate the
@@ -276,19 +284,19 @@ class Keyring:
         """
         return min(parent.expires_at, self._now() + CACHE_S) if parent.principal.external else parent.expires_at
 
-    def _is_current(self, known: CachedKey) -> bool:
+    def _is_cached_key_current(self, known: CachedKey) -> bool:
         """Return whether the access key and its policies are unchanged since they were read, as far as this process
         knows."""
-        return self._meta.access_changes.are_unchanged_since(known.principal.subjects, known.revision)
+        return self._meta.access_changes.are_rules_unchanged_since_revision(known.principal.subjects, known.revision)
 
     def _entries_for_valid_secrets(self, known: CachedKey | None) -> tuple[CachedKey, ...]:
         """Return one entry for each valid secret of an access key. Only the root key can have several secrets."""
         return () if known is None else self._roots if known is self._roots[0] else (known,)
 
-    def _current_key(self, access_key: str) -> CachedKey | None:
+    def _cached_key_if_current(self, access_key: str) -> CachedKey | None:
         """Return the cached access key, or None if it is not cached or is known to have changed."""
         known = self._cached_key(access_key)
-        return known if known is None or access_key == self.root_key or self._is_current(known) else None
+        return known if known is None or access_key == self.root_key or self._is_cached_key_current(known) else None
 
     def _cached_key(self, access_key: str) -> CachedKey | None:
         if access_key == self.root_key:
@@ -298,7 +306,7 @@ class Keyring:
             return None
         return known if (known.revision and not known.principal.external) or self._clock() < known.until else None
 
-    async def _fetch_and_cache(self, access_key: str, deadline: float, trace_id: str) -> CachedKey | None:
+    async def _fetch_and_cache_key(self, access_key: str, deadline: float, trace_id: str) -> CachedKey | None:
         if not ACCESS_KEY.fullmatch(access_key):
             return None
         until, generation = self._clock() + CACHE_S, self._generation
@@ -338,7 +346,7 @@ class Keyring:
         if found.key.external:
             if self._external is None:
                 raise _key_invalid_error()
-            own = await self._external(decode_user(found.key.external), None, found.key.policy, deadline)
+            own = await self._external(decode_external_user(found.key.external), None, found.key.policy, deadline)
             own = replace(own, access_key=access_key, subjects=found.subjects + own.subjects)
             return found.key, own, found.access_revision
         return found.key, replace(principal_with_policies(found), subjects=found.subjects), found.access_revision

@@ -37,7 +37,7 @@ async def may_bypass_governance(authorizer: Authorizer, name: ObjectName, call: 
     return allowed
 
 
-async def visible_lock(
+async def object_lock_visible_to_caller(
     authorizer: Authorizer, name: ObjectName, lock: Lock | None, call: Call, context: Context
 ) -> Lock | None:
     """Return the parts of a version's object lock (retention and legal hold) that the caller may read."""

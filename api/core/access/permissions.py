@@ -119,7 +119,7 @@ def build_permissions_policy(granted: Permissions) -> str:
 
 def _grant_statements(grant: Grant) -> list[dict[str, Any]]:
     permissions, everything = grant.rights, "all" in grant.rights
-    keys = [_escape(resource if "/" in resource else f"{resource}/") + "*" for resource in grant.places]
+    keys = [_escape_policy_pattern(resource if "/" in resource else f"{resource}/") + "*" for resource in grant.places]
     on_objects = dict.fromkeys(action for permission in permissions for action in _ON_OBJECTS[permission])
     # `parse_permissions_policy` recovers the buckets, prefixes and permissions from the statements that have a Sid.
     statements = [_allow_statement(on_objects, keys) | {"Sid": "".join(map(str.title, permissions))}]
@@ -130,7 +130,7 @@ def _grant_statements(grant: Grant) -> list[dict[str, Any]]:
     prefixes: dict[str, list[str]] = {}
     for bucket, _, prefix in (resource.partition("/") for resource in grant.places):
         if bucket not in entire_buckets:
-            prefixes.setdefault(bucket, []).append(f"{_escape(prefix)}*")
+            prefixes.setdefault(bucket, []).append(f"{_escape_policy_pattern(prefix)}*")
     if prefixes:
         statements.append(_allow_statement((_LOCATION,), prefixes))
     for bucket, patterns in prefixes.items() if listing else ():
@@ -166,6 +166,6 @@ def _allow_statement(actions: Iterable[str], resources: Iterable[str]) -> dict[s
     return {"Effect": "Allow", "Action": list(actions), "Resource": [_ARN + resource for resource in resources]}
 
 
-def _escape(text: str) -> str:
+def _escape_policy_pattern(text: str) -> str:
     """Escape the wildcards and variables in a text, so that as a policy pattern it matches only itself."""
     return _SPECIAL.sub(r"${\g<0>}", text)

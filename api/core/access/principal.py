@@ -8,8 +8,8 @@ from typing import Literal
 import msgspec
 from blake3 import blake3
 
-from api.core.access.external import ExternalUser, iam_name_for_external
-from api.core.access.policies.condition_keys import tag_keys
+from api.core.access.external import ExternalUser, iam_name_for_external_identity
+from api.core.access.policies.condition_keys import prefixed_tag_condition_keys
 from api.core.access.policies.decision import Caller
 from api.core.access.sessions import Session
 from api.runtime.http.messages import Request, RequestLogFields
@@ -68,7 +68,11 @@ class Principal:
     @property
     def user_name(self) -> str:
         """The name of the IAM user that owns the principal's access keys. Empty for root and for a role."""
-        return iam_name_for_external(self.external) if self.external else str(self.caller.facts.get("aws:username", ""))
+        return (
+            iam_name_for_external_identity(self.external)
+            if self.external
+            else str(self.caller.facts.get("aws:username", ""))
+        )
 
     def add_to_log_fields(self, log_fields: RequestLogFields) -> None:
         """Record the caller's name, account and access key in the request's log fields."""
@@ -132,7 +136,7 @@ def tag_condition_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ..
     """Return the condition keys for the tags that a request sets on an object."""
     if not tags:
         return {}
-    return {**tag_keys("s3:requestobjecttag", tags), "s3:requestobjecttagkeys": tuple(tags)}
+    return {**prefixed_tag_condition_keys("s3:requestobjecttag", tags), "s3:requestobjecttagkeys": tuple(tags)}
 
 
 ANONYMOUS = Principal("", "anonymous")

@@ -73,7 +73,7 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
         return f"Session(parent={self.parent!r}, role_id={self.role_id!r}, name={self.name!r})"
 
 
-def new_credentials() -> Credentials:
+def new_temporary_credentials() -> Credentials:
     """Generate a random temporary access key and its secret."""
     made = random_credentials()
     return Credentials(_PREFIX + made.access_key[len(_PREFIX) :], made.secret_key)
@@ -96,11 +96,11 @@ def open_session(sealer: Sealer, access_key: str, token: str, now: float) -> Ses
         session = _decode(sealer.unseal(sealed, _CONTEXT + access_key))
     except (binascii.Error, ValueError, Corrupt, msgspec.DecodeError):
         raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.") from None
-    check_expiry(session, now)
+    check_session_not_expired(session, now)
     return session
 
 
-def check_expiry(session: Session, now: float) -> None:
+def check_session_not_expired(session: Session, now: float) -> None:
     """Check that a session has not expired. Raises Refused (ExpiredToken) otherwise."""
     if now >= session.expires_s:
         raise Refused("ExpiredToken", "The provided token has expired.")

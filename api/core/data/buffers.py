@@ -15,9 +15,9 @@ Rules:
 * A download gets memory for prefetching only while half of the pool stays free.
 
 Buffers are memory mappings. They are reused, because page faults make a fresh mapping up to ten times as expensive
-(measured). A mapping that was unused between two calls of `trim` is unmapped, which returns its memory to the system
-regardless of the allocator. Whole-chunk buffers are shared memory, so the chunk daemons of this host can write to disk
-directly from them.
+(measured). A mapping that was unused between two calls of `unmap_idle_buffers` is unmapped, which returns its memory to
+the system regardless of the allocator. Whole-chunk buffers are shared memory, so the chunk daemons of this host can
+write to disk directly from them.
 """
 
 import mmap
@@ -46,7 +46,7 @@ HOLD_S_MAX = 2.0
 """How long a client may keep a buffer while other tasks are waiting for one (not measured)."""
 
 TRIM_S = 10.0
-"""The interval between calls of `BufferPool.trim`."""
+"""The interval between calls of `BufferPool.unmap_idle_buffers`."""
 
 
 class Buffer:
@@ -72,7 +72,7 @@ class Buffer:
     def view(self) -> memoryview:
         """The buffer's memory. Its initial contents are undefined."""
         if self._view is None:
-            self._memory = self._memory or self._kind.map()
+            self._memory = self._memory or self._kind.map_new_memory()
             self._view = memoryview(self._memory)
         return self._view
 
@@ -125,7 +125,7 @@ class _BufferRequest:
         self.buffer: Buffer | None = None
 
 
-class _Queue(FairQueue[_BufferRequest]):
+class _BufferWaitQueue(FairQueue[_BufferRequest]):
     """The queue of tasks that are waiting for memory. `served_at` is when a task in the queue last received a
     buffer."""
 
@@ -136,7 +136,9 @@ class _BufferKind:
     """The state of the buffers of one size and purpose: their memory limit, their unused mappings and their waiting
     tasks."""
 
-    def __init__(self, size: int, waiting: _Queue, bytes_max: int = 0, *, is_whole_chunk: bool = False) -> None:
+    def __init__(
+        self, size: int, waiting: _BufferWaitQueue, bytes_max: int = 0, *, is_whole_chunk: bool = False
+    ) -> None:
         self.size = size
         self.is_whole_chunk = is_whole_chunk
         self.bytes_max = bytes_max
@@ -150,7 +152,7 @@ class _BufferKind:
         self.unused = min(self.unused, len(self.spare) - 1)
         return self.spare.pop()
 
-    def map(self) -> mmap.mmap:
+    def map_new_memory(self) -> mmap.mmap:
         if self.is_whole_chunk:
             with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack the call
                 return SharedMemory(self.size)
@@ -175,11 +177,11 @@ class BufferPool:
         self._wait_s = wait_s
         self.bytes_max = total
         self._held: dict[str, int] = {}  # lent bytes, keyed by caller
-        self._first = _BufferKind(SMALL_BYTES, _Queue(self._held))
-        self._small = _BufferKind(SMALL_BYTES, _Queue(self._held))
-        self._piece = _BufferKind(PIECE_BYTES, _Queue(self._held))
+        self._first = _BufferKind(SMALL_BYTES, _BufferWaitQueue(self._held))
+        self._small = _BufferKind(SMALL_BYTES, _BufferWaitQueue(self._held))
+        self._piece = _BufferKind(PIECE_BYTES, _BufferWaitQueue(self._held))
         self._whole_chunk_kinds: dict[int, _BufferKind] = {}
-        self._whole_chunk_queue = _Queue(self._held)
+        self._whole_chunk_queue = _BufferWaitQueue(self._held)
         self._kinds = [self._first, self._small, self._piece]
         self._queues = (self._whole_chunk_queue, self._small.waiting, self._first.waiting, self._piece.waiting)
         self._partial_bytes_max = total  # the limit for all buffers other than whole-chunk buffers
@@ -193,7 +195,7 @@ class BufferPool:
         return self._whole_chunk_queue.length
 
     @property
-    def all_waiters(self) -> int:
+    def total_waiting_tasks(self) -> int:
         """The number of tasks that are waiting for a buffer of any kind."""
         return sum(queue.length for queue in self._queues)
 
@@ -204,7 +206,11 @@ class BufferPool:
         Raises Unavailable (SlowDown) if the queue makes no progress for `wait_s`, or the total wait is too long.
         """
         kind, caller = self._kind_for_size(size), current_caller.get()
-        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
+        return (
+            self._lend_buffer(kind, caller)
+            if self._may_lend_buffer_to(kind, caller)
+            else await self._wait_for_buffer(kind, caller)
+        )
 
     async def acquire_for_upload(self, size: int) -> Buffer:
         """Wait for an upload buffer and return it: a buffer for the upload's first bytes if `size` is SMALL_BYTES, and
@@ -213,7 +219,11 @@ class BufferPool:
         Raises Unavailable (SlowDown) if no memory becomes free in time.
         """
         kind, caller = self._first if size == SMALL_BYTES else self._whole_chunk_kind(size), current_caller.get()
-        return self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
+        return (
+            self._lend_buffer(kind, caller)
+            if self._may_lend_buffer_to(kind, caller)
+            else await self._wait_for_buffer(kind, caller)
+        )
 
     @asynccontextmanager
     async def reserve_memory(self, size: int) -> AsyncIterator[None]:
@@ -227,7 +237,11 @@ class BufferPool:
             _BufferKind(lent, self._whole_chunk_queue, self.bytes_max, is_whole_chunk=True),
             current_caller.get(),
         )
-        loan = self._lend(kind, caller) if self._may_lend(kind, caller) else await self._wait_for_buffer(kind, caller)
+        loan = (
+            self._lend_buffer(kind, caller)
+            if self._may_lend_buffer_to(kind, caller)
+            else await self._wait_for_buffer(kind, caller)
+        )
         try:
             self._unmap_unused_buffers(self.bytes_max - self.lent_bytes - (size - lent))
             yield
@@ -236,20 +250,20 @@ class BufferPool:
 
     def maybe_acquire_nowait(self, size: int) -> Buffer | None:
         """Return a buffer if one is available immediately and no task is waiting. Otherwise return None."""
-        return self._maybe_lend(self._kind_for_size(size))
+        return self._maybe_lend_buffer(self._kind_for_size(size))
 
-    def maybe_acquire_if_plentiful(self, size: int) -> Buffer | None:
+    def acquire_if_memory_plentiful(self, size: int) -> Buffer | None:
         """Return a buffer if one is available immediately and half of the pool would stay free. Otherwise return
         None."""
         is_plentiful = self.lent_bytes + size <= self.bytes_max // 2
         return self.maybe_acquire_nowait(size) if is_plentiful else None
 
-    def maybe_acquire_like(self, buffer: Buffer) -> Buffer | None:
+    def maybe_acquire_same_kind_of_buffer(self, buffer: Buffer) -> Buffer | None:
         """Return another buffer of the same kind as `buffer` if more than half of the pool is free. Otherwise return
         None."""
-        return self._maybe_lend(buffer._kind) if self.lent_bytes < self.bytes_max // 2 else None
+        return self._maybe_lend_buffer(buffer._kind) if self.lent_bytes < self.bytes_max // 2 else None
 
-    async def trim(self) -> None:
+    async def unmap_idle_buffers(self) -> None:
         """Unmap the buffers that were unused since the last call, which returns their memory to the system."""
         unused: list[mmap.mmap] = []
         for kind in self._kinds:
@@ -288,8 +302,8 @@ class BufferPool:
     async def _wait_for_buffer(self, kind: _BufferKind, caller: str) -> Buffer:
         if kind.is_whole_chunk:
             self.on_shortage()
-            if self._may_lend(kind, caller):
-                return self._lend(kind, caller)
+            if self._may_lend_buffer_to(kind, caller):
+                return self._lend_buffer(kind, caller)
         loan, began = _BufferRequest(kind), trio.current_time()
         kind.waiting.add(caller, loan)
         try:
@@ -304,7 +318,7 @@ class BufferPool:
         except BaseException:
             if loan.buffer is None:
                 kind.waiting.remove(caller, loan)
-                self._serve_waiters()  # the next task in the queue may need less memory
+                self._grant_buffers_to_waiters()  # the next task in the queue may need less memory
             else:
                 loan.buffer.release()
             raise
@@ -319,14 +333,18 @@ class BufferPool:
             limit={"transfer_memory_bytes_max": self.bytes_max},
         )
 
-    def _maybe_lend(self, kind: _BufferKind) -> Buffer | None:
+    def _maybe_lend_buffer(self, kind: _BufferKind) -> Buffer | None:
         caller = current_caller.get()
-        return self._lend(kind, caller) if not self.all_waiters and self._has_free_memory(kind, caller) else None
+        return (
+            self._lend_buffer(kind, caller)
+            if not self.total_waiting_tasks and self._has_free_memory(kind, caller)
+            else None
+        )
 
-    def _may_lend(self, kind: _BufferKind, caller: str) -> bool:
+    def _may_lend_buffer_to(self, kind: _BufferKind, caller: str) -> bool:
         """Return whether a caller may get a buffer without queueing: there is enough free memory, and the caller holds
         less than every waiting caller."""
-        if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.next_to_serve()[0], 0):
+        if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.next_item_to_serve()[0], 0):
             return False
         return self._has_free_memory(kind, caller)
 
@@ -343,7 +361,7 @@ class BufferPool:
             and is_within_fair_share(caller, kind.held.get(caller, 0), free_of_kind)
         )
 
-    def _lend(self, kind: _BufferKind, caller: str) -> Buffer:
+    def _lend_buffer(self, kind: _BufferKind, caller: str) -> Buffer:
         for held in (self._held, kind.held):
             held[caller] = held.get(caller, 0) + kind.size
         kind.lent += kind.size
@@ -355,10 +373,10 @@ class BufferPool:
 
     def _unmap_unused_buffers(self, kept_bytes: int) -> None:
         for kind in self._kinds:
-            while kind.spare and self._spare_bytes() > kept_bytes:
+            while kind.spare and self._unused_mapped_bytes() > kept_bytes:
                 kind.pop_unused_mapping()
 
-    def _spare_bytes(self) -> int:
+    def _unused_mapped_bytes(self) -> int:
         return sum(len(kind.spare) * kind.size for kind in self._kinds)
 
     def _take_back_buffer(self, kind: _BufferKind, caller: str, memory: mmap.mmap | None) -> None:
@@ -369,17 +387,17 @@ class BufferPool:
                 held[caller] = left
         if memory is not None:
             kind.spare.append(memory)
-        self._serve_waiters()
+        self._grant_buffers_to_waiters()
 
-    def _serve_waiters(self) -> None:
+    def _grant_buffers_to_waiters(self) -> None:
         queues = [queue for queue in self._queues if queue.length]
         # If the same caller is first in several queues, serve the queue that was served least recently.
-        for queue in sorted(queues, key=lambda one: (self._held.get(one.next_to_serve()[0], 0), one.served_at)):
+        for queue in sorted(queues, key=lambda one: (self._held.get(one.next_item_to_serve()[0], 0), one.served_at)):
             while queue.length:
-                caller, loan = queue.next_to_serve()
+                caller, loan = queue.next_item_to_serve()
                 if not self._has_free_memory(loan.kind, caller):
                     break
                 queue.remove(caller, loan)
                 queue.served_at = trio.current_time()
-                loan.buffer = self._lend(loan.kind, caller)
+                loan.buffer = self._lend_buffer(loan.kind, caller)
                 loan.granted.set()

@@ -28,7 +28,7 @@ from api.core.data.buffers import Buffer, BufferPool
 from api.core.data.coding.fragments import Fragment
 from api.core.data.late_acks import LateAckReporter, UnderReplicationReporter
 from api.core.data.nodes import Nodes
-from api.core.data.write_targets import write_refusal
+from api.core.data.write_targets import write_refused_error
 from api.runtime.http.records import record
 from chunkd.protocol.client import ChunkClient, ChunkToPut
 from chunkd.protocol.failure_detector import DOWN_S
@@ -125,7 +125,7 @@ class ChunkUpload(abc.ABC):
         targets = shared.nodes.write_targets(info)
         self._zones, self._both_zones = targets.zones, targets.both_zones
         self._has_waited = False
-        best = shared.nodes.write_candidates(
+        best = shared.nodes.candidate_daemons_for_write(
             chunk.chunk_id, info, scheme.pool, 2 * scheme.disks + SPARE_DISKS, scheme.files_per_drive_max
         )
         self._usable = {node.disk_id: node for node in best}
@@ -161,7 +161,7 @@ class ChunkUpload(abc.ABC):
             raise self._failure
 
     @property
-    def is_straggling(self) -> bool:
+    def has_leftover_transfers(self) -> bool:
         """Whether some transfers are still in flight although the chunk is already durable or has failed."""
         return self._decided.is_set() and bool(self._running)
 
@@ -208,7 +208,7 @@ class ChunkUpload(abc.ABC):
         """Return whether these puts make the chunk durable enough to acknowledge the write."""
 
     @abc.abstractmethod
-    def describe_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
+    def describe_durability_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
         """Describe how far these puts fall short of making the chunk durable, for example
         `1 of 2 required replicas`."""
 
@@ -217,7 +217,7 @@ class ChunkUpload(abc.ABC):
         """Return whether these puts store the chunk completely, so that the steward has nothing to repair."""
 
     @abc.abstractmethod
-    def _additional_puts(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
+    def _additional_puts_to_start(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
         """Return the additional puts to start on the `_usable` disks. `chosen` lists the puts that are acknowledged or
         running."""
 
@@ -259,7 +259,7 @@ class ChunkUpload(abc.ABC):
     def _advance_upload(self) -> None:
         """Start the missing transfers, decide the outcome if possible, and release the buffer if no transfer is
         running."""
-        for put in self._additional_puts([*self.acks, *self._running]) if self._usable else ():
+        for put in self._additional_puts_to_start([*self.acks, *self._running]) if self._usable else ():
             self._start_put(self._usable[put.disk_id], put)
         if not self._decided.is_set():
             if self.is_durable(self._zones, self.acks) and not (
@@ -275,7 +275,7 @@ class ChunkUpload(abc.ABC):
                 text, disks = self._explain_too_few_disks(chosen)
                 with_space = self._zones.is_durable(self._scheme, disks + self._full)
                 reasons = "; ".join(self._errors) or "no other disk is up"
-                self._failure = write_refusal(f"{text}: {reasons}", is_for_lack_of_space=with_space)
+                self._failure = write_refused_error(f"{text}: {reasons}", is_for_lack_of_space=with_space)
                 self._decided.set()
                 self.cancel_transfers()
         if not self._running:
@@ -292,16 +292,16 @@ class ChunkUpload(abc.ABC):
             return False
         if not (self._has_waited or self._shared.nursery.cancel_scope.cancel_called):
             self._has_waited = True
-            self._shared.nursery.start_soon(self._time_out_zone_wait)
+            self._shared.nursery.start_soon(self._time_out_wait_for_second_zone)
         return True
 
-    async def _time_out_zone_wait(self) -> None:
+    async def _time_out_wait_for_second_zone(self) -> None:
         with trio.move_on_after(DOWN_S):
             await self._decided.wait()
             return
         for put in self._running:
             if node := self._usable.get(put.disk_id):
-                self._shared.nodes.back_off(node)
+                self._shared.nodes.back_off_from_daemon(node)
         self._both_zones = None
         self._advance_upload()
 
@@ -331,7 +331,7 @@ class ChunkUpload(abc.ABC):
         run = copy_context().run
         call = node.maybe_put_nowait(
             new,
-            lambda error: run(self._on_call_finished, node, put, began, error),
+            lambda error: run(self._on_put_call_finished, node, put, began, error),
             seen=self._seen,
             deadline=self._deadline,
             trace_id=self._trace_id,
@@ -343,7 +343,7 @@ class ChunkUpload(abc.ABC):
         else:
             self._running[put] = call if self.files[put.number][1] > CALL_BYTES_MAX else None
 
-    def _on_call_finished(self, node: ChunkClient, put: DiskPut, began: float, error: TrilithError | None) -> None:
+    def _on_put_call_finished(self, node: ChunkClient, put: DiskPut, began: float, error: TrilithError | None) -> None:
         failed, call = error is not None, self._running[put]
         if error is not None:
             # The writer is shutting down and cannot start tasks.
@@ -362,7 +362,7 @@ class ChunkUpload(abc.ABC):
                 # If no usable disks remain, DeadlineExceeded only means that `_cancel_transfers_at` cancelled the call.
                 failed = bool(self._usable) or error.code != "DeadlineExceeded"
             if failed:
-                self._record_error(node, put, error)
+                self._record_put_error(node, put, error)
         self._on_put_finished(node, put, began, acked=error is None, failed=failed)
 
     def _start_put_task(
@@ -388,7 +388,7 @@ class ChunkUpload(abc.ABC):
                 acked = True
         except Exception as error:  # noqa: BLE001 - a bug in a single put must not abort all requests of the process
             failed = True
-            self._record_error(node, put, error)
+            self._record_put_error(node, put, error)
         finally:
             if not acked and node.on_this_host and new.file is not None:
                 assert self._chunk is not None, "the chunk's buffer was released while a put task was still running"
@@ -411,13 +411,13 @@ class ChunkUpload(abc.ABC):
         if acked and self._committed:
             self._report_late_ack(put)
 
-    def _record_error(self, node: ChunkClient, put: DiskPut, error: Exception) -> None:
+    def _record_put_error(self, node: ChunkClient, put: DiskPut, error: Exception) -> None:
         name = self.files[put.number][0]
         if not isinstance(error, TrilithError):
             self._errors.append(f"{node.name}: {type(error).__name__}")
             _log.error("put_failed", node=node.name, chunk=name.hex(), exc_info=error)
             return
-        self._shared.nodes.back_off(node)
+        self._shared.nodes.back_off_from_daemon(node)
         self._errors.append(f"{node.name}: {error.code}: {error.message}")
         if error.code == "DiskFull":
             self._full.append(node.disk_id)

@@ -83,23 +83,23 @@ class Download:
                 self._pages, self._fetch = await self._reopen(self._offset)
                 self._is_stale = False
             try:
-                await self._start_fetch()
+                await self._start_background_fetch()
             except Unavailable as error:
-                if not (left and self._may_reopen(error)):
+                if not (left and self._may_reopen_object_version(error)):
                     raise
                 self.close()
             else:
                 return
 
-    def _may_reopen(self, error: TrilithError) -> bool:
+    def _may_reopen_object_version(self, error: TrilithError) -> bool:
         self._is_stale = error.code == "ObjectGone" and self._reopen is not None
         return self._is_stale
 
-    async def _start_fetch(self) -> None:
+    async def _start_background_fetch(self) -> None:
         if self._stream is not None:
             # The previous fetch may use the segment pages (`_pages`) until it has finished.
             await self._stream.ended.wait()
-        self._pages.rewind_to(self._offset)
+        self._pages.rewind_to_offset(self._offset)
         left = self._stop - self._offset
         self._buffers = await self._acquire_buffers(left)
         if left <= _DIRECT_BYTES:
@@ -111,7 +111,7 @@ class Download:
             self._grows_at = self._offset + CHUNK_BYTES
         self._stream = _StreamSink(self._nursery, self._fetch, self._buffers)
         self._pipe = self._stream.pipe
-        await self._pipe.wait_first()
+        await self._pipe.wait_for_first_piece()
         self._held_since = trio.current_time()
 
     def close(self) -> None:
@@ -159,7 +159,7 @@ class Download:
             try:
                 piece = await anext(self._pipe)
             except (Unavailable, OutcomeUnknown) as error:
-                if error.code in _NON_RETRYABLE_CODES and not self._may_reopen(error):
+                if error.code in _NON_RETRYABLE_CODES and not self._may_reopen_object_version(error):
                     raise
                 self.close()
                 continue
@@ -250,10 +250,10 @@ class _StreamSink:
             self.ended.set()
 
     async def ready(self, linger_s: float = inf) -> bool:
-        if self.pipe.is_requested:
+        if self.pipe.is_piece_requested:
             return True
         with trio.move_on_after(linger_s) as scope:
-            await self.pipe.wait_requested()
+            await self.pipe.wait_until_piece_requested()
         return not scope.cancelled_caught
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:

@@ -43,7 +43,7 @@ class DecompressingSink:
     async def _forward_complete_frames(self, linger_s: float) -> bool:
         """Decompress all complete frames and pass them to the sink. Return False if the sink did not accept a piece
         within `linger_s`."""
-        while self._error is None and (self._piece is not None or self._frames.has_content):
+        while self._error is None and (self._piece is not None or self._frames.has_content_to_read):
             try:
                 self._piece = self._piece or await self._frames.read(self._piece_bytes)
             # Raised later by `finish`; raising it here would make the caller mark a valid replica as corrupt.

@@ -28,10 +28,10 @@ _SAVINGS_DIVISOR = 8
 
 SAMPLED_BYTES_MIN = 2 * _SAVINGS_DIVISOR * FRAME_BYTES
 """The smallest chunk for which a sample is tested for compressibility before the entire chunk is compressed. For a
-smaller chunk, `may_shrink` takes as long as `compress`."""
+smaller chunk, `may_be_compressible` takes as long as `compress`."""
 
 
-def may_shrink(content: memoryview) -> bool:
+def may_be_compressible(content: memoryview) -> bool:
     """Return whether the content may be worth compressing, which is the case if any frame in a sample shrinks.
 
     The sample is dense enough to include a frame from any sequence of consecutive frames that is long enough to save
@@ -65,7 +65,7 @@ def compress(content: memoryview, into: memoryview) -> Frames | None:
             raise _bad_frame_error("the frame does not decompress to its original content")
         into[at : at + len(kept)] = kept
         at += len(kept)
-    return Frames.from_lengths(len(content), map(len, stored))
+    return Frames.from_frame_lengths(len(content), map(len, stored))
 
 
 class FrameReader:
@@ -81,7 +81,7 @@ class FrameReader:
         self._partial_frame = b""
         self._complete_frames: deque[bytes] = deque()
         self._decompressor = zstandard.ZstdDecompressor()
-        self.offset, self._end = frames.stored_range(start, stop)
+        self.offset, self._end = frames.stored_byte_range(start, stop)
 
     def feed(self, stored: Buffer) -> None:
         """Append a copy of the next stored bytes, which must already be verified."""
@@ -99,7 +99,7 @@ class FrameReader:
                 self._partial_frame, self._frame_index = b"", self._frame_index + 1
 
     @property
-    def has_content(self) -> bool:
+    def has_content_to_read(self) -> bool:
         """Whether `read` can return bytes."""
         return bool(self._complete_frames)
 

@@ -31,7 +31,7 @@ def is_replica_deletion_safe(members: Sequence[MemberStatus]) -> bool:
     return 2 * sure > len(voters) and not any(one.mirror and one.mirror.ahead for one in members)
 
 
-class DeletionGuard:
+class ReplicaDeletionGuard:
     """Deletes replicas, unless a drive may hold a newer state of the metadata.
 
     `members` fetches the members' statuses, and is only called when there is something to delete. It is None in a

@@ -110,7 +110,7 @@ class UnderReplicationReporter:
                 is_known = True
 
         async with trio.open_nursery() as nursery:
-            for node in () if is_known else self._nodes.responding():
+            for node in () if is_known else self._nodes.responding_daemons():
                 nursery.start_soon(report, node)
         if not is_known:
             await flag_disks_under_replicated(self._config, wait_s)
@@ -120,7 +120,7 @@ class UnderReplicationReporter:
         up are tried first."""
         states = {state.name: state for state in self._nodes.status()}
         zones = set[str]()
-        for node in sorted(self._nodes.responding(), key=lambda node: states[node.name].liveness != "up"):
+        for node in sorted(self._nodes.responding_daemons(), key=lambda node: states[node.name].liveness != "up"):
             if len(zones) < _REPORT_ZONES and (zone := states[node.name].zone) not in zones:
                 with suppress(TrilithError):
                     await node.report_under_replicated(
@@ -168,8 +168,8 @@ class LateAckReporter:
             await self._queued.wait()
             await trio.sleep(self._timings.late_acks_s)
             if self._queue:
-                self._sending = self._take_next_batch()
-                await self._commit_batch(self._sending)
+                self._sending = self._take_next_ack_batch()
+                await self._commit_ack_batch(self._sending)
                 self._sending = None
             else:
                 self._queued = trio.Event()
@@ -181,7 +181,7 @@ class LateAckReporter:
         self._is_finished = True
         batches = [self._sending] if self._sending else []
         while self._queue:
-            batches.append(self._take_next_batch())
+            batches.append(self._take_next_ack_batch())
         with trio.move_on_at(deadline), suppress(TrilithError):
             while batches:
                 await self._meta.commit(batches[-1], deadline=deadline)
@@ -190,7 +190,7 @@ class LateAckReporter:
             for chunk in batch.chunks:
                 self._on_dropped(chunk.chunk_id)
 
-    def _take_next_batch(self) -> AddHolders:
+    def _take_next_ack_batch(self) -> AddHolders:
         """Remove the next batch of chunks with the same scheme from the queue, and return the command that records
         their replicas."""
         scheme = self._queue[0][0]
@@ -199,7 +199,7 @@ class LateAckReporter:
             chunks.append(self._queue.popleft()[1])
         return AddHolders(scheme=scheme, chunks=tuple(chunks))
 
-    async def _commit_batch(self, batch: AddHolders) -> None:
+    async def _commit_ack_batch(self, batch: AddHolders) -> None:
         for _ in range(_TRIES):
             try:
                 await self._meta.commit(batch, deadline=trio.current_time() + self._timings.metadata_deadline_s)

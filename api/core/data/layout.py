@@ -49,7 +49,7 @@ class DiskLocation:
 
 
 @dataclass(frozen=True, slots=True)
-class WrongZone:
+class DiskInWrongZone:
     """A disk whose zone does not match the hardware.
 
     The disk `name` shares a host or a drive with the disk `beside`, so it should be in `zone`, the zone of that disk.
@@ -109,7 +109,7 @@ class HardwareLayout:
         return cls(sites)
 
     @property
-    def may_share_hardware(self) -> bool:
+    def may_replicas_share_hardware(self) -> bool:
         """Whether the hardware allows replicas to share a host or a drive unnecessarily."""
         return bool(self._domains)
 
@@ -136,11 +136,13 @@ class HardwareLayout:
         Many chunks have the same disks, so each set of disks is checked only once.
         """
         sets = Counter(
-            (chunk.scheme, (*map(frozenset, chunk.file_holders),)) for chunk in chunks if self.may_share_hardware
+            (chunk.scheme, (*map(frozenset, chunk.file_holders),))
+            for chunk in chunks
+            if self.may_replicas_share_hardware
         )
         return sum(count for (scheme, holders), count in sets.items() if self.find_shared_hardware(scheme, *holders))
 
-    def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
+    def wrong_zones(self, copies: int) -> Iterator[DiskInWrongZone]:
         """Yield the disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
         if len(self.sites) <= copies:  # every disk gets every chunk, whatever its zone
             return
@@ -150,7 +152,7 @@ class HardwareLayout:
                 first = next((site for site in sites if site.zone == site.host), sites[0])
                 for site in sites:
                     if site.zone != first.zone and site.name not in named:
-                        yield WrongZone(site.name, first.name, shared, first.zone)
+                        yield DiskInWrongZone(site.name, first.name, shared, first.zone)
                 named |= {site.name for site in sites}
 
 
@@ -173,10 +175,10 @@ def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
     return Capacity(total, free, len(groups))
 
 
-def responding_capacity(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacity:
+def capacity_of_responding_disks(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacity:
     """Return the total and free space of the disks in use whose daemons respond. `among` optionally restricts the
     disks."""
-    responding = {node.disk_id for node in nodes.responding() if among is None or node.disk_id in among}
+    responding = {node.disk_id for node in nodes.responding_daemons() if among is None or node.disk_id in among}
     return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
 
 
@@ -206,7 +208,7 @@ def usable_bytes(
     )
 
 
-def usable_coded_bytes(
+def usable_erasure_coded_bytes(
     disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: ErasureCoded, reserve: int
 ) -> int | None:
     """Return how many more bytes of erasure-coded objects fit on the disks.

@@ -67,26 +67,26 @@ class ChunkLocator:
         else:
             if chunk_id not in page.holders or now > page.read_at + self._renew_s:
                 chunk_ids = _upcoming_chunk_ids(page, number, _HOLDERS_MAX)
-                holders = await self._query_holders(scheme, chunk_ids)
+                holders = await self._query_replica_disks(scheme, chunk_ids)
                 page.holders.update({one: holders.get(one, ()) for one in chunk_ids})
                 page.read_at = now
             found = page.holders.get(chunk_id)
-        return found or await self.locate_in_any_scheme(segment)
+        return found or await self.locate_chunk_in_any_scheme(segment)
 
-    def stripes_from(self, page: SegmentPage, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
+    def cached_stripes_from_segment(self, page: SegmentPage, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
         """Yield the stored segments of a page with their stripes, starting at `number`. Stops at the first segment
         without a cached stripe."""
-        for segment in map(Segment.as_stored, page.segments[number : number + _STRIPES_MAX]):
+        for segment in map(Segment.stored_byte_range, page.segments[number : number + _STRIPES_MAX]):
             if not isinstance(segment.scheme, ErasureCoded):
                 return
             if (stripe := self._stripes.get((segment.scheme, segment.chunk_id))) is None:
                 return
             yield segment, stripe
 
-    async def locate_in_any_scheme(self, segment: Segment) -> Location:
+    async def locate_chunk_in_any_scheme(self, segment: Segment) -> Location:
         """Look up the current location of a segment's chunk, under any storage scheme."""
         chunk_ids = (segment.chunk_id,)
-        holders = await self._query_holders(segment.scheme, chunk_ids)
+        holders = await self._query_replica_disks(segment.scheme, chunk_ids)
         if holders:
             return holders[segment.chunk_id]
         # A metadata member that runs an earlier release without erasure coding refuses this query.
@@ -95,15 +95,15 @@ class ChunkLocator:
                 return max(stripes, key=lambda stripe: stripe.count)
         raise object_gone_error()
 
-    async def find_all_holders(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
+    async def find_all_disks_with_replica(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
         """Return all disks that have a replica of a chunk: the disks that the metadata currently lists, followed by any
         unlisted disks."""
-        holders = await self._query_holders(segment.scheme, (segment.chunk_id,))
+        holders = await self._query_replica_disks(segment.scheme, (segment.chunk_id,))
         if not holders:
             raise object_gone_error()
         return (await _add_unlisted_disks(context, [*holders.items()]))[0]
 
-    async def refresh_stripe(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
+    async def refresh_stripe_locations(self, context: ReadContext, stripe: ListedStripe) -> ListedStripe:
         """Look up a stripe again. Each fragment gets the disks that the metadata currently lists, followed by any
         unlisted disks that have it."""
         for found in (await self._run_query(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
@@ -114,7 +114,9 @@ class ChunkLocator:
             )
         raise object_gone_error()
 
-    async def _query_holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+    async def _query_replica_disks(
+        self, scheme: Scheme, chunk_ids: tuple[bytes, ...]
+    ) -> dict[bytes, tuple[bytes, ...]]:
         found = await self._run_query(GetHolders(scheme, chunk_ids, converted=True))
         return {chunk_id: chunk.holders for chunk_id, chunk in found.chunks.items() if not chunk.garbage}
 
@@ -144,7 +146,8 @@ async def _add_unlisted_disks(
     """Given the id and the listed disks of each file, return these disks followed by any other disks that have the
     file."""
     wanted = {
-        node: [one for one, holders in files if node.disk_id not in holders] for node in context.nodes.responding()
+        node: [one for one, holders in files if node.disk_id not in holders]
+        for node in context.nodes.responding_daemons()
     }
     found = await find_replicas(wanted, trio.current_time() + context.timings.slow_replica_s, context.space)
     return [

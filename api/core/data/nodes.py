@@ -7,8 +7,8 @@ Rules:
 * A node is up while it is connected. Its status is polled every `timings.reconnect_s`, or in rotation if there are many
   nodes (`chunkd.protocol.poll_schedule`). A node that has answered no poll for `DOWN_S` is silent. A daemon can be both
   up and silent, because a hung process keeps its connection.
-* An unknown disk is registered automatically, unless it replaces another disk (`api.core.data.space.may_register`). A
-  replacement stays unused until an operator registers it.
+* An unknown disk is registered automatically, unless it replaces another disk
+  (`api.core.data.space.may_register_disk_automatically`). A replacement stays unused until an operator registers it.
 * After each start, a daemon is sent the current metadata revision. It deletes nothing until it has that revision.
 * Writes go to disks that are registered, active and up. Weighted rendezvous hashing orders the disks, with distinct
   failure zones first. A disk comes last if it is full, has just failed, or is not reliably up
@@ -30,14 +30,14 @@ from typing import Self
 import msgspec
 import trio
 
-from api.core.data.freeing import DeletionGuard
+from api.core.data.freeing import ReplicaDeletionGuard
 from api.core.data.space import (
     SpaceView,
     disks_in_use,
     disks_of_node,
     host_of_disk,
     is_disk_in_use,
-    may_register,
+    may_register_disk_automatically,
     unconfigured_daemons,
     was_removed,
 )
@@ -48,7 +48,7 @@ from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from chunkd.protocol.hash_lists import HashListCache
 from chunkd.protocol.latency import LatencyEstimate
 from chunkd.protocol.poll_schedule import POLLS_MAX, PollSchedule
-from chunkd.protocol.slow_detector import SlowDetector
+from chunkd.protocol.slow_detector import SlowDaemonDetector
 from cluster.config import ChunkdConfig, Config, parse_address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
@@ -136,7 +136,7 @@ class Nodes:
         self.disks_changed = trio.Event()  # set and then replaced whenever the registered disks change
         self._timings = config.timings
         self.space = SpaceView(meta, config)
-        self.deletion_guard = DeletionGuard()
+        self.deletion_guard = ReplicaDeletionGuard()
         # The states of this process's background workers, which are sent with each poll of a chunk daemon.
         self.workers = WorkerStates(settings_checked_at=-math.inf)
         # Ids of under-replicated chunks that no daemon has been notified of yet.
@@ -153,7 +153,7 @@ class Nodes:
         """How long the most recent read from each disk waited for its first piece, keyed by disk id."""
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
-        self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
+        self._slow = defaultdict[bytes, SlowDaemonDetector](SlowDaemonDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
         # The time of each daemon's last actual response, keyed by daemon name. Only daemons whose polls were skipped
         # since that response are included.
@@ -191,7 +191,7 @@ class Nodes:
             nursery.start_soon(self.polls.run)
             task_status.started()
 
-    async def wait_registered(self) -> None:
+    async def wait_until_disks_registered(self) -> None:
         """Wait until every disk of the configuration is registered."""
         await self._all_registered.wait()
 
@@ -207,20 +207,20 @@ class Nodes:
         """Return the connected daemons whose disks are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
-    def names_not_up(self) -> list[str]:
+    def names_of_daemons_not_up(self) -> list[str]:
         """Return the names of the daemons that are down, or whose disk is not in use."""
         return [node.name for node in self._nodes.values() if not self._is_up(node)]
 
-    def responding(self) -> list[ChunkClient]:
+    def responding_daemons(self) -> list[ChunkClient]:
         """Return the daemons that are up and have recently answered a poll.
 
         A daemon with a failed disk is included, because it still serves reads.
         """
-        return [node for node in self.up() if not self._is_silent(node)]
+        return [node for node in self.up() if not self._has_stopped_responding(node)]
 
     def has_no_starting_daemons(self) -> bool:
         """Return whether every daemon is either connected or has timed out, so that no daemon may still be starting."""
-        is_known = all(node.connected or self._is_silent(node) for node in self._nodes.values())
+        is_known = all(node.connected or self._has_stopped_responding(node) for node in self._nodes.values())
         return is_known and self._discovered.is_set()
 
     def node(self, disk_id: bytes) -> ChunkClient | None:
@@ -242,7 +242,7 @@ class Nodes:
                 liveness=self._detectors[disk_id].state(now),
                 responded_at=self._detectors[disk_id].responded_at,
                 latency_s=self._latencies[disk_id].first_byte_s(now),
-                silent=self._is_silent(node),
+                silent=self._has_stopped_responding(node),
                 round_trip_s=min(self._polls_s[node.name]),
             )
             for disk_id, node in self._nodes.items()
@@ -252,7 +252,7 @@ class Nodes:
         """Return the last status received on the daemon's current connection, or None."""
         return self._status.get(node.disk_id) if self._status_connection.get(node.disk_id) == node.connections else None
 
-    def known_apis(self) -> set[str]:
+    def known_api_process_names(self) -> set[str]:
         """Return the names of the API processes of all hosts, according to the last reports of their daemons.
 
         A host that has never responded is represented by the placeholder `host ADDRESS`.
@@ -288,7 +288,7 @@ class Nodes:
 
         return check_disks(disk_ids[: 2 * scheme.disks]) and check_disks(disk_ids)  # a few disks usually suffice
 
-    def write_candidates(
+    def candidate_daemons_for_write(
         self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
     ) -> list[ChunkClient]:
         """Return the daemons that can store a chunk in a pool, best first.
@@ -342,7 +342,7 @@ class Nodes:
         local = [disk_id for disk_id in holders if disk_id in self._nodes and self._nodes[disk_id].on_this_host]
         return choose_caching_disk(chunk_id, chunk_bytes, local or holders)
 
-    def read_candidates(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
+    def candidate_daemons_for_read(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
         """Return the daemons that store a chunk, in the order in which a read should try them.
 
         Daemons that are not up or have just failed come last. The disk `cached_at` comes first, unless it is much
@@ -362,7 +362,7 @@ class Nodes:
 
         return sorted(nodes, key=cost)
 
-    def back_off(self, node: ChunkClient) -> None:
+    def back_off_from_daemon(self, node: ChunkClient) -> None:
         """Prefer other daemons for a while, because this daemon has failed or did not respond."""
         self._backoff_until[node.disk_id] = trio.current_time() + _BACKOFF_S
 
@@ -383,7 +383,7 @@ class Nodes:
     def _is_up(self, node: ChunkClient) -> bool:
         return node.connected and node.name not in self._unused
 
-    def _is_silent(self, node: ChunkClient) -> bool:
+    def _has_stopped_responding(self, node: ChunkClient) -> bool:
         return trio.current_time() - self._answered_at[node.name] >= DOWN_S
 
     def _disk_state(self, disk_id: bytes) -> str:
@@ -425,7 +425,7 @@ class Nodes:
         for client in tuple(self._nodes.values()):
             same = added.get(client.name)
             if client.name not in self._configured and (same is None or same.address != client.address):
-                self._drop(client)
+                self._drop_daemon(client)
             elif same is not None:
                 del added[client.name]
         for client in added.values():
@@ -438,7 +438,7 @@ class Nodes:
         self._connection_scopes[node.name] = scope = trio.CancelScope()
         nursery.start_soon(self._maintain_connection, node, scope)
 
-    def _drop(self, node: ChunkClient) -> None:
+    def _drop_daemon(self, node: ChunkClient) -> None:
         """Disconnect from a node and forget it. Reads from it that are in progress continue."""
         self._connection_scopes.pop(node.name).cancel()
         for known in (self._nodes, self._latencies, self._status, self._status_connection, self._backoff_until):
@@ -451,7 +451,7 @@ class Nodes:
         self._skipped_since.pop(node.name, None)
         self._polls_s.pop(node.name, None)
         self._unused.discard(node.name)
-        self._check_registered()
+        self._check_all_disks_registered()
         _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
 
     async def _maintain_connection(self, node: ChunkClient, scope: trio.CancelScope) -> None:
@@ -476,7 +476,7 @@ class Nodes:
             try:
                 status = await self.read_status(node) if node.connected else None
                 started = isinstance(status, NodeStatus) and status.boot != boot
-                if started or not isinstance(status, NodeStatus) or _needs_attention(status):
+                if started or not isinstance(status, NodeStatus) or _daemon_status_needs_attention(status):
                     record_activity()
                 if started or node.disk_id not in self._registered or node.name in self._unused:
                     disk_id = await self._register_disk_if_needed(node, first)
@@ -490,13 +490,13 @@ class Nodes:
                         self._detectors[node.disk_id].record_response(trio.current_time())
                     self._answered[node.name].set()
                     if node.name not in self._unused:
-                        await self._send_revision_and_level(node, boot)
+                        await self._send_revision_and_feature_level(node, boot)
                 logged = ""
             except TrilithError as error:
                 if error.code != logged:
                     _log.info("node_poll_failed", node=node.name, code=error.code, reason=error.message)
                 logged = error.code
-            await self.polls.wait_until_due(node, began)
+            await self.polls.wait_until_poll_due(node, began)
 
     def _try_skip_poll(self, node: ChunkClient) -> bool:
         """Decide whether to skip a daemon's poll. A skipped poll is recorded as answered.
@@ -524,7 +524,7 @@ class Nodes:
         self._followed = None
         self._latencies.pop(disk_id, None)
         self._status.pop(old, None)
-        self._record_registered(disk_id)
+        self._record_disk_registered(disk_id)
         _log.info("disk_replaced", node=node.name, before=old.hex(), disk=disk_id.hex())
         return moved
 
@@ -540,7 +540,7 @@ class Nodes:
         if status is None and (known := disks_of_node(info, node.name, first)):
             disk_id = known[0].disk_id
         if not is_disk_in_use(info, disk_id):
-            if not may_register(info, node.name, first, disk_id):
+            if not may_register_disk_automatically(info, node.name, first, disk_id):
                 self._unused.add(node.name)
                 return None
             disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight, address=str(node.address))
@@ -548,7 +548,7 @@ class Nodes:
             await self.space.read(since=trio.current_time())
             _log.info("disk_registered", node=node.name, disk=disk_id.hex(), zone=node.zone)
         self._unused.discard(node.name)
-        self._record_registered(disk_id)
+        self._record_disk_registered(disk_id)
         return disk_id
 
     async def _commit_disk_registration(self, disk: Disk) -> None:
@@ -564,11 +564,11 @@ class Nodes:
                 raise
             await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")))
 
-    def _record_registered(self, disk_id: bytes) -> None:
+    def _record_disk_registered(self, disk_id: bytes) -> None:
         self._registered.add(disk_id)
-        self._check_registered()
+        self._check_all_disks_registered()
 
-    def _check_registered(self) -> None:
+    def _check_all_disks_registered(self) -> None:
         if self._registered.issuperset(self._nodes):
             self._all_registered.set()
 
@@ -583,7 +583,7 @@ class Nodes:
             workers = self.workers.encode() if self.workers.states and not self.is_extra else b""
             status = await node.status(deadline=deadline, workers=workers)
         except TrilithError as error:
-            self.back_off(node)
+            self.back_off_from_daemon(node)
             if skipped_since is not None:  # assume that the daemon would also have missed the last skipped polls
                 answered_at = max(skipped_since, self._answered_at[node.name] - 3 * TICK_S)
                 self._answered_at[node.name] = self._detectors[node.disk_id].responded_at = answered_at
@@ -601,7 +601,7 @@ class Nodes:
             self.traced.unpark_all()
         return status
 
-    async def _send_revision_and_level(self, node: ChunkClient, boot: bytes) -> None:
+    async def _send_revision_and_feature_level(self, node: ChunkClient, boot: bytes) -> None:
         """Send the current metadata revision and feature level to a daemon, if the daemon has restarted or the level
         has changed."""
         if self._introduced.get(node.disk_id) != (boot, self.space.level):
@@ -610,6 +610,6 @@ class Nodes:
             self._introduced[node.disk_id] = boot, info.level
 
 
-def _needs_attention(status: NodeStatus) -> bool:
+def _daemon_status_needs_attention(status: NodeStatus) -> bool:
     needs_repair = status.short or status.awaits_count or status.bad or status.missing
     return status.state != "ok" or bool(status.nearly_full or needs_repair)

@@ -51,7 +51,7 @@ class PendingChunks:
         self._chunks: dict[bytes, ChunkUpload] = {}
         self._info: SpaceInfo | None = None
 
-    async def check_disks(self) -> None:
+    async def check_enough_disks(self) -> None:
         """Read the list of disks from the metadata, and check that enough disks can accept a chunk.
 
         Raises Unavailable (NoSpace, TooFewDisks) otherwise.
@@ -59,10 +59,10 @@ class PendingChunks:
         nodes = self._shared.nodes
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
-        info = await self._read_space(deadline=deadline)
+        info = await self._read_disks_and_revision(deadline=deadline)
         if nodes.too_few_disks_error(info, self.scheme) is None:
             return
-        info = await self._read_space(since=now, deadline=deadline)
+        info = await self._read_disks_and_revision(since=now, deadline=deadline)
         if (error := nodes.too_few_disks_error(info, self.scheme)) is not None:
             raise error
 
@@ -76,7 +76,7 @@ class PendingChunks:
             return stripe_buffer_bytes(scheme)
         return max(MIB, 1 << (length - 1).bit_length())
 
-    def chunks_max(self, *, compressed: bool) -> int:
+    def max_chunks_per_commit(self, *, compressed: bool) -> int:
         """Estimate how many chunks fit in one metadata command, assuming that each has the maximum number of
         acknowledgements."""
         scheme = self.scheme
@@ -118,7 +118,7 @@ class PendingChunks:
 
     def cancel_leftover_transfers(self, kept: int) -> None:
         """Cancel the remaining transfers of this upload's durable chunks, except for the newest `kept` such chunks."""
-        stragglers = [chunk for chunk in self._chunks.values() if chunk.is_straggling]
+        stragglers = [chunk for chunk in self._chunks.values() if chunk.has_leftover_transfers]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
             straggler.cancel_transfers()
 
@@ -156,36 +156,36 @@ class PendingChunks:
                 continue
             due = trio.current_time() + self._timings.renew_s
             try:
-                await self._renew()
+                await self._renew_gc_protection()
             except TrilithError as error:
                 _log.info("renew_failed", code=error.code, reason=error.message, trace_id=self._trace_id)
 
-    async def renew_after_refusal(self) -> None:
+    async def renew_chunks_after_refused_commit(self) -> None:
         """Renew every chunk with the current metadata revision, and discard the acknowledgements that could not be
         renewed.
 
         Raises Unavailable (PutAgain) if the remaining files of a chunk are not durable. The chunk cannot be sent again,
         because this process has released its bytes.
         """
-        info, renewed = await self._renew()
+        info, renewed = await self._renew_gc_protection()
         zones = self._shared.nodes.write_targets(info).zones
         for chunk in self._chunks.values():
             acks = {put: info.revision for put in chunk.acks if (chunk, put) in renewed}
             if not chunk.is_durable(zones, acks):
-                text = f"a chunk has {chunk.describe_shortfall(zones, acks)} left; retry the upload"
+                text = f"a chunk has {chunk.describe_durability_shortfall(zones, acks)} left; retry the upload"
                 raise Unavailable("PutAgain", text, retry_after_s=1.0)
             chunk.acks = acks
 
-    async def _read_space(self, *, since: float | None = None, deadline: float | None = None) -> SpaceInfo:
+    async def _read_disks_and_revision(self, *, since: float | None = None, deadline: float | None = None) -> SpaceInfo:
         """Read the disks and the metadata revision, at least as fresh as `since`, or recent if `since` is None. Later
         puts use this revision."""
         self._info = await self._shared.nodes.space.read(since=since, deadline=deadline, trace_id=self._trace_id)
         return self._info
 
-    async def _renew(self) -> tuple[SpaceInfo, set[_StoredFile]]:
+    async def _renew_gc_protection(self) -> tuple[SpaceInfo, set[_StoredFile]]:
         """Renew the garbage collection protection of all replicas and fragments. Return the `SpaceInfo` whose metadata
         revision was used, and the files that were renewed."""
-        info = await self._read_space(since=trio.current_time())
+        info = await self._read_disks_and_revision(since=trio.current_time())
         files_of: dict[bytes, list[_StoredFile]] = {}
         for chunk in self._chunks.values():
             for put in chunk.acks:
@@ -195,10 +195,10 @@ class PendingChunks:
             for disk_id, files in files_of.items():
                 node = self._shared.nodes.node(disk_id)
                 if node is not None:  # None if the disk was replaced meanwhile
-                    nursery.start_soon(self._renew_on_disk, node, files, info.revision, renewed)
+                    nursery.start_soon(self._renew_gc_protection_on_disk, node, files, info.revision, renewed)
         return info, renewed
 
-    async def _renew_on_disk(
+    async def _renew_gc_protection_on_disk(
         self, node: ChunkClient, files: list[_StoredFile], seen: int, renewed: set[_StoredFile]
     ) -> None:
         for batch in batched(files, _RENEW_MAX, strict=False):

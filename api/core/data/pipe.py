@@ -17,11 +17,11 @@ class Pipe:
         self._ready = trio.Event()
 
     @property
-    def is_requested(self) -> bool:
+    def is_piece_requested(self) -> bool:
         """Whether the reader is waiting for a piece."""
         return self._requested.is_set()
 
-    async def wait_requested(self) -> None:
+    async def wait_until_piece_requested(self) -> None:
         """Wait until the reader requests the next piece, which means that it has finished with the previous piece."""
         await self._requested.wait()
 
@@ -46,7 +46,7 @@ class Pipe:
         self._error = error
         self._ready.set()
 
-    async def wait_first(self) -> None:
+    async def wait_for_first_piece(self) -> None:
         """Wait until the first piece is available or the pipe is closed. Raises the writer's error if there is no
         piece."""
         self._requested.set()

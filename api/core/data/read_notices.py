@@ -37,7 +37,7 @@ class VerifyAfterReadNotifier:
         self._holders: dict[tuple[int, bytes], tuple[bytes, ...]] = {}
         self._has_notices = trio.Event()
 
-    def should_verify(self, version: Version) -> bool:
+    def should_verify_replicas(self, version: Version) -> bool:
         """Return whether a version is old enough for its reads to trigger a verification.
 
         Also returns True if the version's timestamp is far ahead of this host's clock.
@@ -60,7 +60,7 @@ class VerifyAfterReadNotifier:
             for (space, chunk_id), holders in notices.items():
                 for disk_id in holders:
                     ids[disk_id, space].append(chunk_id)
-            responding = {node.disk_id: node for node in self._nodes.responding()}
+            responding = {node.disk_id: node for node in self._nodes.responding_daemons()}
             async with trio.open_nursery() as nursery:
                 for (disk_id, space), chunk_ids in ids.items():
                     if disk_id in responding:
@@ -68,4 +68,6 @@ class VerifyAfterReadNotifier:
 
     async def _send(self, node: ChunkClient, space: int, chunk_ids: list[bytes]) -> None:
         with suppress(TrilithError):  # includes NoSuchMethod from a daemon of an earlier release
-            await node.report_reads(chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space)
+            await node.report_chunk_reads(
+                chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space
+            )

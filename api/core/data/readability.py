@@ -65,7 +65,7 @@ class ReadabilityChecker:
         """
         return isinstance(version.body, Parts) or version.size > self._inline_bytes or "-" in version.etag
 
-    async def check_unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
+    async def check_which_objects_unreadable(self, names: Sequence[ObjectName | None], deadline: float) -> list[bool]:
         """Return, for each object in order, whether its data is currently unreadable.
 
         The result covers as many of the objects as the deadline allows, and at least one. An entry is False for None
@@ -95,9 +95,9 @@ class ReadabilityChecker:
             # to another scheme.
             if moved := {*chunk_ids} - {chunk.chunk_id for chunk in chunks}:
                 chunks += await find_chunks_by_id(meta, [*moved])
-            for choose in (_files_needed_for_read, _all_files):
+            for choose in (_files_needed_for_read, _all_replicas_or_fragments):
                 there = await self._find_existing_files({file for chunk in chunks for file in choose(chunk)}, until)
-                chunks = [chunk for chunk in chunks if _is_lost(chunk, there)]
+                chunks = [chunk for chunk in chunks if _is_chunk_lost(chunk, there)]
             lost |= {(scheme, chunk.chunk_id) for chunk in chunks}
         return lost
 
@@ -117,7 +117,7 @@ class ReadabilityChecker:
             there.update((node.disk_id, file_id) for file_id, has in zip(ids, found, strict=True) if has)
 
         async with open_unwrapping_nursery() as nursery:
-            for node in self.nodes.responding():
+            for node in self.nodes.responding_daemons():
                 if node.disk_id in by_disk:
                     nursery.start_soon(look_up, node, by_disk[node.disk_id])
         return there
@@ -138,14 +138,14 @@ async def _collect_chunk_keys(meta: MetaCalls, name: ObjectName, chunk_keys: set
                 numbers = numbers[len(parts) :]
 
 
-def _all_files(chunk: ListedChunk) -> list[_FileOnDisk]:
+def _all_replicas_or_fragments(chunk: ListedChunk) -> list[_FileOnDisk]:
     return [(disk_id, file.chunk_id) for file in chunk.files for disk_id in file.holders]
 
 
 def _files_needed_for_read(chunk: ListedChunk) -> list[_FileOnDisk]:
-    return _all_files(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, ErasureCoded) else 1]
+    return _all_replicas_or_fragments(chunk)[: chunk.scheme.k if isinstance(chunk.scheme, ErasureCoded) else 1]
 
 
-def _is_lost(chunk: ListedChunk, there: set[_FileOnDisk]) -> bool:
+def _is_chunk_lost(chunk: ListedChunk, there: set[_FileOnDisk]) -> bool:
     holders = [[disk_id for disk_id in file.holders if (disk_id, file.chunk_id) in there] for file in chunk.files]
     return chunk_redundancy(chunk.scheme, holders).state == "lost"

@@ -32,13 +32,20 @@ from api.core.data.nodes import Nodes
 from api.core.data.pipe import pipe_from_bytes
 from api.core.data.read_notices import VerifyAfterReadNotifier
 from api.core.data.readability import ReadabilityChecker
-from api.core.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, classify_fault, read_hashes
+from api.core.data.replica_reader import (
+    Fault,
+    ReadContext,
+    ReplicaReader,
+    Sink,
+    classify_read_error,
+    read_chunk_block_hashes,
+)
 from api.core.data.segments import Segment, SegmentPage, SegmentPages
 from api.core.data.stripe_reader import StripeReader
 from api.core.data.stripe_sources import StripeFragmentReader
 from api.core.data.stripes_ahead import PauseDetectingSink, StripePrefetcher
 from api.core.encryption.cipher import ObjectKey
-from api.core.encryption.decryption import inline_content
+from api.core.encryption.decryption import inline_body_plaintext
 from chunkd.protocol.cached_files import CachedFiles
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import CALL_BYTES_MAX
@@ -111,15 +118,17 @@ class Reader:
         body = found.version.body
         if not isinstance(body, Parts | AssembledBody):
             yield pipe_from_bytes(
-                inline_content(found.version, body, key)[start:stop] if isinstance(body, Inline) else b""
+                inline_body_plaintext(found.version, body, key)[start:stop] if isinstance(body, Inline) else b""
             )
             return
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
 
-        pages = self._create_pages(found, key, start, stop, trace_id)
+        pages = self._create_segment_pages(found, key, start, stop, trace_id)
         download_from = partial(self._create_download, self._nursery, found, pages, stop, trace_id, again)
-        download = await self._read_directly(pages, found, trace_id, download_from) or download_from(start)
+        download = await self._read_without_background_task(pages, found, trace_id, download_from) or download_from(
+            start
+        )
         try:
             if isinstance(download, Download):
                 await download.begin()
@@ -133,18 +142,18 @@ class Reader:
 
         Raises the same errors as `open`, and Unavailable (ObjectGone) if the chunk is garbage.
         """
-        locations = ChunkLocator(partial(self._query, trace_id), (), self._timings.renew_s)
-        context = self._create_context(space, trace_id)
-        location = await locations.locate_in_any_scheme(chunk)
+        locations = ChunkLocator(partial(self._query_metadata, trace_id), (), self._timings.renew_s)
+        context = self._create_read_context(space, trace_id)
+        location = await locations.locate_chunk_in_any_scheme(chunk)
         if isinstance(location, ListedStripe):
             hashes = await StripeFragmentReader(
-                location, context, partial(locations.refresh_stripe, context)
+                location, context, partial(locations.refresh_stripe_locations, context)
             ).read_block_hashes()
             return _chunk_as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
-        hashes = await read_hashes(chunk.chunk_id, location, context)
+        hashes = await read_chunk_block_hashes(chunk.chunk_id, location, context)
         return _chunk_as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
-    async def _read_directly(
+    async def _read_without_background_task(
         self, pages: SegmentPages, found: ObjectFound, trace_id: str, download_from: Callable[..., Download]
     ) -> DirectDownload | Download | None:
         """Try to start a read without a background task.
@@ -152,7 +161,7 @@ class Reader:
         Returns the direct download, or a regular download that takes over after a failure. Returns None if the read
         needs a background task.
         """
-        page, space = pages.take_single_page(), found.bucket.space
+        page, space = pages.take_page_if_it_covers_range(), found.bucket.space
         if page is None or not page.segments:
             return None
         if isinstance(page.segments[0].scheme, ErasureCoded):
@@ -179,13 +188,13 @@ class Reader:
                 piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
             if piece is not None:
                 latency.add(trio.current_time() - began)
-                if self.read_notifier.should_verify(pages.version):
+                if self.read_notifier.should_verify_replicas(pages.version):
                     self.read_notifier.add(space, chunk_id, page.holders[chunk_id])
                 piece = pages.decryption.decrypt_piece(start, piece)
                 return DirectDownload(piece, iter(()), start, stop, loan.retain(), download_from)
         except TrilithError as error:
-            fault = "slow" if error.code == "DeadlineExceeded" else classify_fault(error)
-            self._create_context(space, trace_id).record_fault(chunk_id, node, fault, error.message)
+            fault = "slow" if error.code == "DeadlineExceeded" else classify_read_error(error)
+            self._create_read_context(space, trace_id).record_fault(chunk_id, node, fault, error.message)
             return download_from(start, {node.disk_id: fault})
         finally:
             loan.release()
@@ -206,8 +215,8 @@ class Reader:
         prefetching the others. Encrypted objects are excluded, because their fragments must be checked against their
         chunk ids (`StripeFragmentReader.check_fragment_id`).
         """
-        locations = ChunkLocator(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
-        stripes = [stripe for _, stripe in locations.stripes_from(page, 0)]
+        locations = ChunkLocator(partial(self._query_metadata, trace_id), found.stripes, self._timings.renew_s)
+        stripes = [stripe for _, stripe in locations.cached_stripes_from_segment(page, 0)]
         if (
             pages.is_encrypted
             or not stripes
@@ -217,12 +226,12 @@ class Reader:
         if len(stripes) < len(page.segments):
             with suppress(TrilithError):  # a regular download will encounter and handle the same error
                 await locations.locate(page, len(stripes))
-                stripes += [stripe for _, stripe in locations.stripes_from(page, len(stripes))]
+                stripes += [stripe for _, stripe in locations.cached_stripes_from_segment(page, len(stripes))]
         if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
             return None
         try:
             more = self._read_cached_fragments(
-                page, stripes, found.bucket.space, loan, self.read_notifier.should_verify(pages.version)
+                page, stripes, found.bucket.space, loan, self.read_notifier.should_verify_replicas(pages.version)
             )
             piece = next(more, None)
             return DirectDownload(piece, more, page.start, page.stop, loan.retain(), download_from) if piece else None
@@ -232,7 +241,7 @@ class Reader:
     def _directly_readable_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
         """Return direct access to the files of the first of these disks that this process can read without its daemon,
         or None."""
-        return next(filter(None, (node.cached_files for node in self._nodes.read_candidates(holders))), None)
+        return next(filter(None, (node.cached_files for node in self._nodes.candidate_daemons_for_read(holders))), None)
 
     def _read_cached_fragments(
         self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, should_verify: bool
@@ -273,7 +282,7 @@ class Reader:
         preferred = (
             self._nodes.disk_caching_chunk(segment.chunk_id, segment.chunk_bytes, holders) if len(holders) > 1 else None
         )
-        order = self._nodes.read_candidates(holders, preferred)
+        order = self._nodes.candidate_daemons_for_read(holders, preferred)
         return order[0] if order else None
 
     def _read_cached_replicas(
@@ -285,7 +294,7 @@ class Reader:
         """
         at, should_verify, is_encrypted = (
             page.start,
-            self.read_notifier.should_verify(pages.version),
+            self.read_notifier.should_verify_replicas(pages.version),
             pages.is_encrypted,
         )
         for segment in page.segments:
@@ -318,39 +327,39 @@ class Reader:
         async def reopen(offset: int) -> tuple[SegmentPages, Fetch]:
             assert find_again is not None
             now, key = await find_again(offset)
-            rest = self._create_pages(now, key, offset, stop, trace_id)
-            return rest, self._create_fetcher(now, rest, trace_id)
+            rest = self._create_segment_pages(now, key, offset, stop, trace_id)
+            return rest, self._create_chunk_fetcher(now, rest, trace_id)
 
-        fetch = self._create_fetcher(found, pages, trace_id, known_faults)
+        fetch = self._create_chunk_fetcher(found, pages, trace_id, known_faults)
         return Download(nursery, self._buffers, pages, fetch, start, stop, None if find_again is None else reopen)
 
-    def _create_context(
+    def _create_read_context(
         self, space: int, trace_id: str, known_faults: dict[bytes, Fault] | None = None, *, is_encrypted: bool = True
     ) -> ReadContext:
-        on_fault = partial(self._on_fault, space, trace_id)
+        on_fault = partial(self._on_replica_fault, space, trace_id)
         return ReadContext(self._nodes, self._timings, space, trace_id, on_fault, known_faults or {}, is_encrypted)
 
-    def _create_pages(
+    def _create_segment_pages(
         self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
     ) -> SegmentPages:
-        return SegmentPages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
+        return SegmentPages(found, start, stop, partial(self._query_metadata, trace_id), trio.current_time, key)
 
-    def _create_fetcher(
+    def _create_chunk_fetcher(
         self, found: ObjectFound, pages: SegmentPages, trace_id: str, known_faults: dict[bytes, Fault] | None = None
     ) -> Fetch:
-        locations = ChunkLocator(partial(self._query, trace_id), found.stripes, self._timings.renew_s)
-        context = self._create_context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
-        return partial(self._fetch, pages, locations, context)
+        locations = ChunkLocator(partial(self._query_metadata, trace_id), found.stripes, self._timings.renew_s)
+        context = self._create_read_context(found.bucket.space, trace_id, known_faults, is_encrypted=pages.is_encrypted)
+        return partial(self._fetch_chunks_into_sink, pages, locations, context)
 
-    async def _fetch(
+    async def _fetch_chunks_into_sink(
         self, pages: SegmentPages, locations: ChunkLocator, context: ReadContext, sink: Sink, buffers: list[Buffer]
     ) -> None:
         """Pass all bytes of the pages to the sink, using one buffer, or alternating between two.
 
         Raises Corrupt or Unavailable if a chunk cannot be read.
         """
-        turns, should_verify = cycle(buffers), self.read_notifier.should_verify(pages.version)
-        again = partial(locations.refresh_stripe, context)
+        turns, should_verify = cycle(buffers), self.read_notifier.should_verify_replicas(pages.version)
+        again = partial(locations.refresh_stripe_locations, context)
         sources_of = partial(StripeFragmentReader, context=context, look_up=again, distrust_row=pages.is_encrypted)
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
@@ -368,11 +377,11 @@ class Reader:
             if not isinstance(location, ListedStripe):
                 if should_verify:
                     self.read_notifier.add(context.space, segment.chunk_id, location)
-                look_up = partial(locations.find_all_holders, context, segment)
+                look_up = partial(locations.find_all_disks_with_replica, context, segment)
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
             for fragment in location.fragments if should_verify else ():
                 self.read_notifier.add(context.space, fragment.fragment_id, fragment.holders)
-            prefetch = ahead.prefetch_for(segment)
+            prefetch = ahead.get_prefetch_for_segment(segment)
             return StripeReader(
                 segment,
                 sources_of(location) if prefetch is None else prefetch.sources,
@@ -392,7 +401,7 @@ class Reader:
                     raise
                 rest = segment._replace(offset=reader.offset, length=segment.offset + segment.length - reader.offset)
                 await sink.ready()
-                await (await create_reader(await locations.locate_in_any_scheme(rest), rest)).read(sink)
+                await (await create_reader(await locations.locate_chunk_in_any_scheme(rest), rest)).read(sink)
 
         async def read_content(location: Location, segment: Segment, at: int) -> None:
             """Read the segment that begins at byte `at` of the object, and decompress it if necessary."""
@@ -402,7 +411,7 @@ class Reader:
             frames = FrameReader(segment.frames, segment.offset, segment.offset + segment.length)
             decrypt = pages.decryption.compressed_chunk_decryptor(at - segment.offset, frames.offset)
             frame_sink = DecompressingSink(frames, sink, buffers[0].size, decrypt)
-            await read(location, segment.as_stored(), frame_sink)
+            await read(location, segment.stored_byte_range(), frame_sink)
             await frame_sink.finish()
 
         try:
@@ -411,17 +420,17 @@ class Reader:
                 for number, segment in enumerate(page.segments):
                     location = await locations.locate(page, number)
                     if buffers[0].size >= PIECE_BYTES:
-                        ahead.prefetch_upcoming(locations.stripes_from(page, number))
+                        ahead.prefetch_upcoming_stripes(locations.cached_stripes_from_segment(page, number))
                     await read_content(location, segment, at)
                     at += segment.length
         finally:
-            ahead.close_all()
+            ahead.close_all_prefetches()
 
-    async def _query[T](self, trace_id: str, query: Query[T]) -> T:
+    async def _query_metadata[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s
         return await self._meta.read(query, deadline=deadline, trace_id=trace_id)
 
-    def _on_fault(
+    def _on_replica_fault(
         self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str
     ) -> None:
         """Log that a read has skipped a replica. If the replica is corrupt or missing, also report it to its daemon."""
@@ -443,7 +452,7 @@ class Reader:
     async def _report_bad_replica(self, space: int, trace_id: str, chunk_id: bytes, node: ChunkClient) -> None:
         deadline = trio.current_time() + self._timings.request_deadline_s
         try:
-            verdict = await node.report_corrupt(chunk_id, deadline=deadline, trace_id=trace_id, space=space)
+            verdict = await node.report_corrupt_replica(chunk_id, deadline=deadline, trace_id=trace_id, space=space)
         except TrilithError as error:
             _log.info("report_failed", node=node.name, code=error.code, reason=error.message)
         else:

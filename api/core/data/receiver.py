@@ -22,7 +22,7 @@ import trio
 
 from api.core.data.buffers import HOLD_S_MAX, SMALL_BYTES, Buffer
 from api.core.data.chunk_upload import HashedChunk, UploadResources
-from api.core.data.frames import SAMPLED_BYTES_MIN, compress, may_shrink
+from api.core.data.frames import SAMPLED_BYTES_MIN, compress, may_be_compressible
 from api.core.data.pending_chunks import PendingChunks
 from api.core.encryption.cipher import PartKey
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
@@ -30,7 +30,7 @@ from api.runtime.http.records import record
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.tasks import acquire_token, in_limited_thread, in_thread
+from cluster.tasks import acquire_limiter_token, in_limited_thread, in_thread
 from metaraft.protocol.compression import Frames
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
@@ -148,11 +148,11 @@ class BodyReceiver:
             return await self._receive(body, size)
         # A small body gets no cancel scope, because aborting its upload early would save little.
         if size is not None and size <= _SMALL_BODY_BYTES_MAX:
-            await self._prepare_for_chunks()
+            await self._prepare_to_store_chunks()
             return await self._receive(body, size)
         with trio.CancelScope() as self._scope:
             if size is not None or self._inline_max < 0:
-                await self._prepare_for_chunks()
+                await self._prepare_to_store_chunks()
             return await self._receive(body, size)
         assert self._failure is not None, "the upload cancelled itself without recording a failure"
         raise self._failure
@@ -169,13 +169,13 @@ class BodyReceiver:
         while self._to_digest:
             self._to_digest.pop()[0].release()
 
-    def start_renewal_if_due(self) -> None:
+    def start_gc_protection_if_due(self) -> None:
         """Start the background task that keeps the upload's chunks from being garbage collected, if the upload has been
         running for a long time."""
         if trio.current_time() >= self._renew_after:
             self._renew_after = inf
             self._shared.large_uploads.discard(self._pending)
-            self._spawn(self._pending.keep_protected_from_gc)
+            self._spawn_background_task(self._pending.keep_protected_from_gc)
 
     def maybe_cut_chunk_early_nowait(self) -> bool:
         """Store the bytes received so far as a shorter chunk if they have held a buffer for too long, and return
@@ -190,12 +190,12 @@ class BodyReceiver:
         if (buffer.size == SMALL_BYTES and not buffer.has_waiters) or not self._may_cut_chunk_early():
             return False
         self._paced_bytes = max(MIB, self._filled // MIB * MIB)
-        self._cut_chunk_nowait()
+        self._finish_current_chunk_nowait()
         return True
 
     def _may_cut_chunk_early(self) -> bool:
         full_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
-        chunks_max = self._pending.chunks_max(compressed=self._compressed)
+        chunks_max = self._pending.max_chunks_per_commit(compressed=self._compressed)
         return len(self._refs) < min(_EARLY_CUT_CHUNKS_MAX, chunks_max - full_chunks_max)
 
     # ---- methods that run in the request's task
@@ -207,7 +207,7 @@ class BodyReceiver:
                 self._pending.choose_scheme_for_size(self._size)
             if self._buffer is not None:
                 # The last chunk is stored in this task instead of a background task.
-                await self._cut_chunk(self._buffer)()
+                await self._finish_current_chunk(self._buffer)()
             while self._storing:
                 await self._progress.park()
             if self._failure is not None:  # this task may have woken up before a background task's failure cancelled it
@@ -223,13 +223,13 @@ class BodyReceiver:
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
         return ReceivedBody(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
-    async def _prepare_for_chunks(self) -> None:
+    async def _prepare_to_store_chunks(self) -> None:
         """Prepare to store the body in chunks: check that enough disks are available, and schedule the renewal of the
         chunks.
 
         Raises Unavailable (NoSpace, TooFewDisks) if too few disks can accept a chunk.
         """
-        await self._pending.check_disks()
+        await self._pending.check_enough_disks()
         self._renew_after = trio.current_time() + _RENEWED_AFTER_S
 
     async def _consume_body(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
@@ -249,7 +249,7 @@ class BodyReceiver:
             head += packet
             if len(head) > self._inline_max:
                 inline = False
-                await self._prepare_for_chunks()
+                await self._prepare_to_store_chunks()
                 await self._copy_into_chunks(memoryview(head))
                 head = bytearray()
         if size is not None and self._size < size:
@@ -268,13 +268,13 @@ class BodyReceiver:
             buffer.view[self._filled : self._filled + len(part)] = part
             self._filled += len(part)
             if self._scope is not None and self._filled - self._submitted >= _DIGEST_BYTES:
-                self._submit_for_digest()
+                self._queue_bytes_for_digest()
                 if self._to_digest and not self._digests_ahead:
                     self._digests_ahead = True
-                    self._spawn(self._digest_in_background)
+                    self._spawn_background_task(self._digest_in_background)
             if self._filled == self._cut_at:
                 self._paced_bytes = min(CHUNK_BYTES, 2 * self._cut_at)
-                self._cut_chunk_nowait()
+                self._finish_current_chunk_nowait()
             elif self._shared.buffers.chunk_buffer_waiters:
                 self.maybe_cut_chunk_early_nowait()
 
@@ -319,7 +319,9 @@ class BodyReceiver:
         chunks with their parity fit in the pool.
         """
         buffers = self._shared.buffers
-        if not ((buffers.all_waiters or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_cut_chunk_early()):
+        if not (
+            (buffers.total_waiting_tasks or buffers.lent_bytes > buffers.bytes_max // 2) and self._may_cut_chunk_early()
+        ):
             return CHUNK_BYTES
         length = self._paced_bytes
         while length > MIB and self._pending.buffer_bytes(length) > max(CHUNK_BYTES, buffers.bytes_max // 3):
@@ -328,22 +330,22 @@ class BodyReceiver:
 
     # ---- methods that run in background tasks
 
-    def _cut_chunk_nowait(self) -> None:
+    def _finish_current_chunk_nowait(self) -> None:
         """Finish the current chunk at its current length, and store it in a background task."""
         if self._buffer is not None:
-            self._spawn(self._cut_chunk(self._buffer))
+            self._spawn_background_task(self._finish_current_chunk(self._buffer))
 
-    def _cut_chunk(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
+    def _finish_current_chunk(self, buffer: Buffer) -> Callable[[], Awaitable[None]]:
         """Finish the chunk in the current buffer, and return a function that stores the chunk."""
-        self._submit_for_digest()
+        self._queue_bytes_for_digest()
         length, self._buffer, self._filled, self._submitted = self._filled, None, 0, 0
         self._refs.append(None)
         self._storing += 1
         return partial(self._store_chunk, buffer, length, len(self._refs) - 1, self._digest_until)
 
-    def _submit_for_digest(self) -> None:
-        """Queue the bytes received since the last call for `_digest`. A small amount is digested immediately
-        instead."""
+    def _queue_bytes_for_digest(self) -> None:
+        """Queue the bytes received since the last call for `_digest_queued_bytes`. A small amount is digested
+        immediately instead."""
         buffer, start, stop = self._buffer, self._submitted, self._filled
         assert buffer is not None
         self._submitted = stop
@@ -356,10 +358,10 @@ class BodyReceiver:
             self._digest_on_event_loop()
 
     async def _digest_in_background(self) -> None:
-        await self._digest(inf)
+        await self._digest_queued_bytes(inf)
         self._digests_ahead = False
 
-    async def _digest(self, until: float) -> None:
+    async def _digest_queued_bytes(self, until: float) -> None:
         """Digest the queued bytes up to the offset `until`, or wait while another task digests them."""
         while self._digested < until and (self._to_digest or self._is_digesting):
             if self._is_digesting:
@@ -373,10 +375,10 @@ class BodyReceiver:
             self._is_digesting = True
             taken: list[tuple[Buffer, int, int]] = []
             try:
-                await acquire_token(self._shared.digesting)
+                await acquire_limiter_token(self._shared.digesting)
                 try:  # digest all queued bytes once a thread is free, so that uploads finish one after another
                     taken, self._to_digest = self._to_digest, []
-                    await in_thread(self._digest_all, views := [one.view[start:stop] for one, start, stop in taken])
+                    await in_thread(self._digest_buffers, views := [one.view[start:stop] for one, start, stop in taken])
                     self._digested += sum(map(len, views))
                 finally:
                     self._shared.digesting.release()
@@ -393,7 +395,7 @@ class BodyReceiver:
             self._digested += stop - start
             buffer.release()
 
-    def _digest_all(self, views: list[memoryview]) -> None:
+    def _digest_buffers(self, views: list[memoryview]) -> None:
         for view in views:
             self._digester.update(view)
 
@@ -403,7 +405,7 @@ class BodyReceiver:
         try:
             shrinks, frames = self._compressed, None
             if shrinks and length >= SAMPLED_BYTES_MIN:
-                shrinks = await in_limited_thread(self._shared.threads, may_shrink, buffer.view[:length])
+                shrinks = await in_limited_thread(self._shared.threads, may_be_compressible, buffer.view[:length])
             if shrinks or self._key is not None:
                 encoded, frames = await self._compress_and_encrypt(buffer, length, digest_until, shrinks=shrinks)
                 buffer.release()
@@ -416,7 +418,7 @@ class BodyReceiver:
             self._refs[number] = ChunkRef(chunk_id, 0, length, frames or length)
             cached = self._cached and len(self._shared.large_uploads) < _BULK_UPLOADS_MIN
             upload = await self._pending.store(HashedChunk(chunk_id, hashes, buffer, len(view), cached=cached))
-            await self._digest(digest_until)
+            await self._digest_queued_bytes(digest_until)
             await upload.wait_stored()
         finally:
             buffer.release()
@@ -440,13 +442,13 @@ class BodyReceiver:
                 self._key.apply_keystream_into(digest_until - length, data, into[: len(data)])
             return frames
 
-        spare = self._shared.buffers.maybe_acquire_like(plain) if self._digested < digest_until else None
+        spare = self._shared.buffers.maybe_acquire_same_kind_of_buffer(plain) if self._digested < digest_until else None
         into = spare or plain.retain()
         try:
             if into is not plain and into.size > SMALL_BYTES:
                 await into.allocate_huge_pages()
             if into is plain:
-                await self._digest(digest_until)
+                await self._digest_queued_bytes(digest_until)
             views = plain.view[:length], into.view
             if length <= (_COMPRESSED_INLINE_BYTES if shrinks else _ENCRYPTED_INLINE_BYTES):
                 frames = encode(*views)
@@ -456,7 +458,7 @@ class BodyReceiver:
         finally:
             into.release()
 
-    def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
+    def _spawn_background_task(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run `work` in a background task, which is cancelled when the upload is closed."""
         scope = trio.CancelScope()
         self._tasks.add(scope)
@@ -471,14 +473,14 @@ class BodyReceiver:
                 await work()
             ended = True
         except Exception as error:  # noqa: BLE001 - passed to the request's task, which raises it
-            self._fail(error)
+            self._fail_upload(error)
             ended = True
         finally:
             self._tasks.discard(scope)
             if not ended:
-                self._fail(Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0))
+                self._fail_upload(Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0))
 
-    def _fail(self, error: Exception) -> None:
+    def _fail_upload(self, error: Exception) -> None:
         if self._failure is None:
             self._failure = error
             if self._scope is not None:

@@ -19,7 +19,7 @@ WAIT_S = 2.0
 from memory."""
 
 
-async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:
+async def send_relay_request(nodes: Nodes, request: RelayRequest) -> RelayPage:
     """Send a request to the chunk daemon that acts as the relay, and return its response.
 
     Raises Unavailable if no suitable daemon responds.
@@ -32,7 +32,7 @@ async def exchange(nodes: Nodes, request: RelayRequest) -> RelayPage:
     return await node.relay(request, deadline=trio.current_time() + WAIT_S)
 
 
-async def broadcast(nodes: Nodes, request: RelayRequest) -> None:
+async def broadcast_to_daemons(nodes: Nodes, request: RelayRequest) -> None:
     """Send a request to all daemons, and ignore the responses and errors."""
 
     async def send(node: ChunkClient) -> None:
@@ -63,7 +63,7 @@ class RelayTopic:
         """
         if body:
             self._sent.append(body)
-        page = await exchange(self._nodes, RelayRequest(self._name, body, self._name, *self._position))
+        page = await send_relay_request(self._nodes, RelayRequest(self._name, body, self._name, *self._position))
         self._position = page.boot, page.last
         found = []
         for one in page.messages:
@@ -75,4 +75,6 @@ class RelayTopic:
 
 
 def _relay_candidates(nodes: Nodes) -> list[ChunkClient]:
-    return [node for node in nodes.responding() if (last := nodes.last_status(node)) and last.is_traced is not None]
+    return [
+        node for node in nodes.responding_daemons() if (last := nodes.last_status(node)) and last.is_traced is not None
+    ]

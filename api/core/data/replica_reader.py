@@ -76,13 +76,13 @@ class ReadContext:
     def record_fault(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
         """Record that a read from a disk has failed, and return a description of the failure for error messages."""
         if fault in ("slow", "unreachable"):
-            self.nodes.back_off(node)
+            self.nodes.back_off_from_daemon(node)
         if self.known_faults.get(node.disk_id) != fault:
             self.on_fault(chunk_id, node, fault, reason)
         return f"{node.name}: {fault}: {reason}"
 
 
-def classify_fault(error: TrilithError) -> Fault:
+def classify_read_error(error: TrilithError) -> Fault:
     """Classify the error of a read from a disk as a corrupt replica, a missing replica or an unreachable disk."""
     return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
 
@@ -99,14 +99,14 @@ def unreadable_chunk_error(
     return Unavailable("NoCopyReached", f"{text}: {reasons}", retry_after_s=1.0)
 
 
-async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: ReadContext) -> bytes:
+async def read_chunk_block_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: ReadContext) -> bytes:
     """Return the verified block hashes of a chunk, from the first disk that provides them.
 
     Raises Corrupt (NoGoodCopy) if every replica is corrupt or missing, and Unavailable (NoCopyReached) if a disk cannot
     be reached.
     """
     faults: list[tuple[Fault, str]] = []
-    nodes = context.nodes.read_candidates(holders)
+    nodes = context.nodes.candidate_daemons_for_read(holders)
     if len(nodes) < len(holders):
         faults.append(("unreachable", "a replica is on a disk that this process does not know"))
     for node in nodes:
@@ -116,7 +116,10 @@ async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: Read
             return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
         except TrilithError as error:
             faults.append(
-                (classify_fault(error), context.record_fault(chunk_id, node, classify_fault(error), error.message))
+                (
+                    classify_read_error(error),
+                    context.record_fault(chunk_id, node, classify_read_error(error), error.message),
+                )
             )
     raise unreadable_chunk_error(
         chunk_id, f"the block checksums of chunk {chunk_id.hex()} could not be read from any replica", faults, context
@@ -156,7 +159,7 @@ class ReplicaReader:
     async def read(self, sink: Sink) -> None:
         """Pass all bytes of the segment to the sink, switching to another replica after each failure."""
         doubts: list[tuple[Fault, str]] = []
-        while not await self.read_while_possible(sink):
+        while not await self.read_until_all_disks_fail(sink):
             if (read_holders := self._read_holders) is not None:
                 self._read_holders = None
                 try:
@@ -166,14 +169,14 @@ class ReplicaReader:
                         raise
                     doubts.append(("unreachable", f"could not look up the chunk's disks: {error.message}"))
             elif slow := [node for node in self._daemons_in_read_order() if self._failed[node.disk_id][0] == "slow"]:
-                await self._forward_from_replica(slow[0], sink, without_timeout=True)
+                await self._forward_replica_bytes_to_sink(slow[0], sink, without_timeout=True)
             else:
                 if len(self._daemons_in_read_order()) < len(self._holders):
                     doubts.append(("unreachable", "a replica is on a disk that this process does not know"))
                 text = f"no replica of chunk {self._chunk_id.hex()} could be read at offset {self.offset}"
                 raise unreadable_chunk_error(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
 
-    async def read_while_possible(self, sink: Sink) -> bool:
+    async def read_until_all_disks_fail(self, sink: Sink) -> bool:
         """Pass bytes to the sink until the segment is complete or every known disk has failed at the same offset.
 
         Returns whether the segment is complete.
@@ -182,19 +185,19 @@ class ReplicaReader:
             fresh = [node for node in self._daemons_in_read_order() if node.disk_id not in self._failed]
             if not fresh:
                 return False
-            await self._forward_from_replica(
+            await self._forward_replica_bytes_to_sink(
                 min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, without_timeout=False
             )
         return True
 
     def _daemons_in_read_order(self) -> list[ChunkClient]:
         if len(self._holders) == 1:  # a single disk is the usual case for an erasure-coded fragment
-            return self._nodes.read_candidates(self._holders)
+            return self._nodes.candidate_daemons_for_read(self._holders)
         preferred = self._nodes.disk_caching_chunk(self._chunk_id, self._chunk_bytes, self._holders)
-        return self._nodes.read_candidates(self._holders, preferred)
+        return self._nodes.candidate_daemons_for_read(self._holders, preferred)
 
-    async def _forward_from_replica(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
-        if piece := self._read_cached(node):
+    async def _forward_replica_bytes_to_sink(self, node: ChunkClient, sink: Sink, *, without_timeout: bool) -> None:
+        if piece := self._read_from_page_cache(node):
             self._advance_offset(piece)
             self._pending = piece
         else:
@@ -205,7 +208,7 @@ class ReplicaReader:
         if self.offset < self._end:
             await sink.ready()
 
-    def _read_cached(self, node: ChunkClient) -> memoryview | None:
+    def _read_from_page_cache(self, node: ChunkClient) -> memoryview | None:
         if node.cached_files is None:
             return None
         context, length = self._context, self._end - self.offset
@@ -243,7 +246,7 @@ class ReplicaReader:
                             first = False
                             latency.add(took_s := trio.current_time() - began)
                             self._nodes.first_piece_s[node.disk_id] = took_s
-                        linger_s = _BUSY_LINGER_S if latency.is_crowded else LINGER_S
+                        linger_s = _BUSY_LINGER_S if latency.are_most_connections_in_use else LINGER_S
                         self._advance_offset(piece)
                         # Keep the piece until the sink has accepted it. If the timeout has just expired, the next wait
                         # is cancelled.
@@ -259,7 +262,7 @@ class ReplicaReader:
                     node, "slow", f"the disk sent too little data within {self._context.timings.slow_replica_s:g} s"
                 )
         except TrilithError as error:
-            self._record_fault(node, classify_fault(error), error.message)
+            self._record_fault(node, classify_read_error(error), error.message)
 
     def _advance_offset(self, piece: memoryview) -> None:
         self.offset += len(piece)

@@ -23,7 +23,7 @@ class ReplicaUpload(ChunkUpload):
         return zones.is_durable(self._scheme, _disk_ids(puts))
 
     @override
-    def describe_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
+    def describe_durability_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
         quorum = self._scheme.write_quorum
         return f"{len(puts)} of {quorum} required replicas" if len(puts) < quorum else "replicas in only one zone"
 
@@ -34,7 +34,7 @@ class ReplicaUpload(ChunkUpload):
         )
 
     @override
-    def _additional_puts(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
+    def _additional_puts_to_start(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
         disks = _disk_ids(chosen)
         while len(disks) < self._scheme.disks and (free := [one for one in self._usable if one not in disks]):
             disks.append(next_replica_disk(self._zones, self._scheme, disks, free, self._failing))

@@ -44,12 +44,12 @@ class Segment(NamedTuple):
     chunk_bytes: int
     frames: Frames | None = None
 
-    def as_stored(self) -> "Segment":
+    def stored_byte_range(self) -> "Segment":
         """Return the range of stored bytes that a read of this segment needs. It differs from the segment only for a
         compressed chunk."""
         if self.frames is None:
             return self
-        start, stop = self.frames.stored_range(self.offset, self.offset + self.length)
+        start, stop = self.frames.stored_byte_range(self.offset, self.offset + self.length)
         return self._replace(offset=start, length=stop - start, frames=None)
 
 
@@ -101,7 +101,7 @@ def part_ranges(body: AssembledBody, start: int, stop: int) -> list[PartRange]:
     return found
 
 
-def part_span(version: Version, number: int) -> Span | None:
+def byte_range_of_part(version: Version, number: int) -> Span | None:
     """Return the byte range of the object that part `number` covers, or None if the object has no such part.
 
     For an object that is not multipart, part 1 is the entire object (S3: GetObject, partNumber).
@@ -132,7 +132,7 @@ class SegmentPage:
         self.holders = dict(holders)
         self.read_at = read_at
 
-    def remainder_from(self, offset: int) -> "SegmentPage":
+    def remainder_from_offset(self, offset: int) -> "SegmentPage":
         """Return the remainder of the page, starting at byte `offset` of the object."""
         left, at = [], self.start
         for segment in self.segments:
@@ -172,7 +172,7 @@ class SegmentPages:
                 at = 0
                 for (number, size), part in zip(part_numbers_and_sizes(self._body), parts, strict=True):
                     if at < stop and start < at + size:
-                        self.decryption.open_part(at, number, size, part.chunks, part.seal)
+                        self.decryption.load_part_key(at, number, size, part.chunks, part.seal)
                     at += size
                 self._ahead.append(
                     SegmentPage(start, segments_of_range(self._body, start, stop), found.holders, clock())
@@ -199,17 +199,19 @@ class SegmentPages:
         self._returned.append(self._ahead[0])
         return self._ahead.popleft()
 
-    def take_single_page(self) -> SegmentPage | None:
+    def take_page_if_it_covers_range(self) -> SegmentPage | None:
         """Consume and return the first page if it covers the entire range. Otherwise return None."""
         if self._todo or not self._ahead:
             return None
         self._returned.append(self._ahead[0])
         return self._ahead.popleft()
 
-    def rewind_to(self, offset: int) -> None:
+    def rewind_to_offset(self, offset: int) -> None:
         """Rewind to a byte offset of the object. The offset must be in one of the last two pages that were returned, or
         after them."""
-        self._ahead.extendleft(page.remainder_from(offset) for page in reversed(self._returned) if page.stop > offset)
+        self._ahead.extendleft(
+            page.remainder_from_offset(offset) for page in reversed(self._returned) if page.stop > offset
+        )
         self._returned.clear()
 
     @property
@@ -251,7 +253,7 @@ class SegmentPages:
             part = by_number.get(todo.number)
             if part is None:
                 break
-            self.decryption.open_part(at - todo.start, todo.number, todo.size, part.chunks, part.head.seal)
+            self.decryption.load_part_key(at - todo.start, todo.number, todo.size, part.chunks, part.head.seal)
             at += todo.stop - todo.start
             assert part.head.size == todo.size, "a part of a completed object has changed"
             found += _part_segments(part.chunks, part.head.scheme, todo.start, todo.stop)

@@ -77,7 +77,7 @@ class SpaceView:
         oldest = now - self._timings.space_age_s if since is None else since
         if deadline is None:
             deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
-        if (known := self._cached_if_fresh(oldest)) is not None:
+        if (known := self._cached_info_if_fresh(oldest)) is not None:
             return known
         with trio.move_on_at(deadline) as waiting:
             await self._lock.acquire()
@@ -86,7 +86,7 @@ class SpaceView:
         if waiting.cancelled_caught:
             return (await self._meta.read(GetSpace(), deadline=deadline, trace_id=trace_id)).space
         try:
-            if (known := self._cached_if_fresh(oldest)) is not None:
+            if (known := self._cached_info_if_fresh(oldest)) is not None:
                 return known
             began = trio.current_time()
             found = await self._meta.read(GetSpace(self._disks_version), deadline=deadline, trace_id=trace_id)
@@ -111,7 +111,7 @@ class SpaceView:
         """
         return (self._info is None or self._info.paused) and (await self.read()).paused
 
-    async def wait_resumed(self) -> None:
+    async def wait_until_cluster_resumed(self) -> None:
         """Wait until the cluster is known not to be paused."""
         while True:
             with suppress(TrilithError):
@@ -119,7 +119,7 @@ class SpaceView:
                     return
             await trio.sleep(PAUSE_POLL_S)
 
-    def _cached_if_fresh(self, oldest: float) -> SpaceInfo | None:
+    def _cached_info_if_fresh(self, oldest: float) -> SpaceInfo | None:
         return self._info if self._read_at >= oldest else None
 
 
@@ -174,7 +174,7 @@ def unconfigured_daemons(
             )
 
 
-def may_register(info: SpaceInfo, node: str, first: bytes, disk_id: bytes) -> bool:
+def may_register_disk_automatically(info: SpaceInfo, node: str, first: bytes, disk_id: bytes) -> bool:
     """Return whether an unknown disk may be registered without an operator, which is the case if it does not replace
     another disk."""
     if any(disk.disk_id == first for disk in info.disks):
@@ -182,6 +182,6 @@ def may_register(info: SpaceInfo, node: str, first: bytes, disk_id: bytes) -> bo
     return disk_id == first or not disks_of_node(info, node, first)
 
 
-def is_absent(disk: Disk, state_time_ms: int, absent_after_s: float) -> bool:
+def is_disk_down_too_long(disk: Disk, state_time_ms: int, absent_after_s: float) -> bool:
     """Return whether a disk's daemon has been down for so long that repair recreates its replicas on other disks."""
     return disk.down_since_ms is not None and disk.down_since_ms <= state_time_ms - absent_after_s * 1000

@@ -69,7 +69,7 @@ class StripeReader:
                     continue
                 self._close_decoding_window()
                 if fetched := await self._get_prefetched_bytes(index, at):
-                    await self._forward_prefetched(fetched[: stop - at], sink)
+                    await self._forward_prefetched_bytes(fetched[: stop - at], sink)
                 elif await self._should_read_fragment_directly(index, at):
                     await self._forward_from_fragment(index, at, stop, sink)
                 else:
@@ -79,18 +79,18 @@ class StripeReader:
 
     async def _get_prefetched_bytes(self, index: int, at: int) -> memoryview | None:
         if self._pool.chunk_buffer_waiters:
-            self._ahead.close_all()
-        if (prefetch := self._ahead.prefetch_for(self._segment)) is None or index not in prefetch.ranges:
+            self._ahead.close_all_prefetches()
+        if (prefetch := self._ahead.get_prefetch_for_segment(self._segment)) is None or index not in prefetch.ranges:
             return None
-        fetched = await prefetch.bytes_from(index, at)
+        fetched = await prefetch.wait_for_fragment_bytes(index, at)
         return fetched if fetched and await self._sources.check_fragment_id(index) else None
 
-    async def _forward_prefetched(self, fetched: memoryview, sink: Sink) -> None:
+    async def _forward_prefetched_bytes(self, fetched: memoryview, sink: Sink) -> None:
         """Pass one piece of prefetched data to the sink. The piece is copied, because the sink may modify it and keep
         it for a long time."""
         piece = (await self._next_buffer())[: len(fetched)]
         # The prefetch of this stripe was dropped because the client paused its download meanwhile.
-        if self._ahead.prefetch_for(self._segment) is None:
+        if self._ahead.get_prefetch_for_segment(self._segment) is None:
             await sink.ready()  # wait for the sink, because the next piece uses the other buffer
             return
         piece[:] = fetched[: len(piece)]
@@ -107,7 +107,7 @@ class StripeReader:
             is_to_end = self._end == self._shape.length
             # The last fragment that the read needs in full.
             last = max(index, (self._end - (1 if is_to_end else step)) // step)
-        if not all(map(self._sources.is_likely_readable, range(index, last + 1))):
+        if not all(map(self._sources.is_fragment_likely_readable, range(index, last + 1))):
             return False
         return await self._sources.check_fragment_id(index)
 
@@ -116,20 +116,20 @@ class StripeReader:
         fragment = stripe.fragments[index]
         segment = Segment(fragment.fragment_id, at, stop - at, stripe.scheme, fragment.size)
         replicas = ReplicaReader(segment, fragment.holders, await self._next_buffer(), self._context)
-        await replicas.read_while_possible(sink)
+        await replicas.read_until_all_disks_fail(sink)
         self.offset += replicas.offset - at
         if replicas.offset < stop:
             self._sources.suspects[index] = "slow" in replicas.faults
 
     async def _open_decoding_window(self, at: int, stop: int) -> None:
-        self._ahead.close_all()  # a task that holds a whole-chunk buffer must not wait for another
+        self._ahead.close_all_prefetches()  # a task that holds a whole-chunk buffer must not wait for another
         start, stop = covering_block_range(at, stop - at, self._shape.slice_bytes)
         stop = min(stop, start + self._window_bytes)
         is_small = self._shape.scheme.k * (stop - start) <= PIECE_BYTES
         buffer = self._pool.maybe_acquire_nowait(PIECE_BYTES) if is_small else None
         buffer = buffer or await self._pool.acquire(stripe_buffer_bytes(self._shape.scheme))
         self._window = DecodingWindow(buffer, start, stop)
-        await self._sources.fill_window(self._window)
+        await self._sources.fill_decoding_window(self._window)
 
     def _close_decoding_window(self) -> None:
         if self._window is not None:
@@ -160,7 +160,7 @@ class StripeReader:
             compute_fragments(self._shape.scheme.k, self._shape.scheme.m, sources, {index: blocks})
         first_block = (index * self._shape.slice_bytes + start) // BLOCK_BYTES
         if hashes is not None and (wrong := first_corrupt_block(blocks, hashes, first_block)) is not None:
-            raise self._sources.mismatch_error(
+            raise self._sources.fragment_mismatch_error(
                 f"block {wrong}, decoded from fragments {sorted(sources)}, fails its checksum"
             )
         piece = blocks[at - start : stop - start]

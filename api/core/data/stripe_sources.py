@@ -9,8 +9,8 @@ from math import inf
 import trio
 
 from api.core.data.buffers import Buffer
-from api.core.data.coding.fragments import StripeLayout, is_data_fragment
-from api.core.data.replica_reader import GET_DEADLINE_S, Fault, ReadContext, classify_fault, unreadable_chunk_error
+from api.core.data.coding.fragments import StripeLayout, matches_data_fragment_id
+from api.core.data.replica_reader import GET_DEADLINE_S, Fault, ReadContext, classify_read_error, unreadable_chunk_error
 from chunkd.protocol.chunk_format import chunk_mismatch_reason
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable
@@ -61,23 +61,23 @@ class StripeFragmentReader:
         self._hashes: bytes | None = None
         self._faults: list[tuple[Fault, str]] = []
 
-    def is_likely_readable(self, index: int) -> bool:
+    def is_fragment_likely_readable(self, index: int) -> bool:
         """Return whether a fragment is likely to be readable: it has not failed, and one of its disks responds."""
         return index not in self.suspects and any(map(self._context.nodes.is_responsive, self.stripe.holders[index]))
 
-    def seems_congested(self, index: int) -> bool:
+    def fragment_disk_seems_congested(self, index: int) -> bool:
         """Return whether the last read from one of a fragment's disks took so long that more concurrent reads would be
         slow."""
         took_s, most_s = self._context.nodes.first_piece_s, self._context.timings.slow_replica_s * _CONGESTED_SHARE
         return any(took_s.get(disk_id, 0.0) > most_s for disk_id in self.stripe.holders[index])
 
-    def seems_cached(self, index: int, at: int) -> bool:
+    def fragment_seems_in_page_cache(self, index: int, at: int) -> bool:
         """Return whether this host's page cache contains the byte at offset `at` of a fragment."""
         context, fragment = self._context, self.stripe.fragments[index]
-        files = (node.cached_files for node in context.nodes.read_candidates(fragment.holders))
+        files = (node.cached_files for node in context.nodes.candidate_daemons_for_read(fragment.holders))
         return any(one is not None and one.is_cached(context.space, fragment.fragment_id, at) for one in files)
 
-    async def fill_window(self, window: DecodingWindow) -> None:
+    async def fill_decoding_window(self, window: DecodingWindow) -> None:
         """Read k fragments into a decoding window. If fewer than k fragments are intact to the window's end, shorten
         the window."""
         k, width = self.stripe.scheme.k, window.stop - window.start
@@ -98,7 +98,9 @@ class StripeFragmentReader:
 
         async def attempt(*, without_timeout: bool) -> bool:
             while True:
-                untried = [index for index in self._indexes_by_preference(window.start) if index not in window.sources]
+                untried = [
+                    index for index in self._fragment_indexes_by_preference(window.start) if index not in window.sources
+                ]
                 async with trio.open_nursery() as nursery:
                     for number in slots:
                         nursery.start_soon(fill_slot, number, untried, without_timeout)
@@ -107,19 +109,19 @@ class StripeFragmentReader:
                     return not slots
                 window.stop = common
 
-        await self._attempt_with_retry(attempt)
+        await self._attempt_read_with_retry(attempt)
 
     async def read_block_hashes(self) -> bytes:
         """Return the chunk's verified block hashes, read from the trailer of any fragment."""
 
         async def attempt(*, without_timeout: bool) -> bool:
-            for index in self._indexes_by_preference():
+            for index in self._fragment_indexes_by_preference():
                 if await self._read_trailer(index, without_timeout=without_timeout) is not None:
                     return True
             return False
 
         if self._hashes is None:
-            await self._attempt_with_retry(attempt)
+            await self._attempt_read_with_retry(attempt)
         assert self._hashes is not None
         return self._hashes
 
@@ -136,19 +138,21 @@ class StripeFragmentReader:
             rest = await self._read_trailer(index, without_timeout=False)
         if rest is None or self._hashes is None:
             return False
-        if not is_data_fragment(self.shape, self._hashes, index, rest, self.stripe.fragments[index].fragment_id):
-            raise self.mismatch_error(f"fragment {index} does not match the chunk's data")
+        if not matches_data_fragment_id(
+            self.shape, self._hashes, index, rest, self.stripe.fragments[index].fragment_id
+        ):
+            raise self.fragment_mismatch_error(f"fragment {index} does not match the chunk's data")
         self._checked.add(index)
         return True
 
-    def mismatch_error(self, text: str) -> Corrupt:
+    def fragment_mismatch_error(self, text: str) -> Corrupt:
         """Return the error for fragments that match their own ids but not the chunk's id."""
         return Corrupt(
             "NoGoodCopy",
             f"the fragments recorded for chunk {self.stripe.chunk_id.hex()} do not belong to that chunk: {text}",
         )
 
-    def _indexes_by_preference(self, start: int | None = None) -> list[int]:
+    def _fragment_indexes_by_preference(self, start: int | None = None) -> list[int]:
         """Return all fragment indexes in the order in which to try them.
 
         Fragments whose payload ends before `start` come first, because they need no read. Data fragments precede
@@ -157,11 +161,11 @@ class StripeFragmentReader:
 
         def sort_key(index: int) -> tuple[bool, bool, bool]:
             is_needed = start is None or self.shape.payload_bytes(index) > start
-            return is_needed, not self.is_likely_readable(index), self.suspects.get(index, False)
+            return is_needed, not self.is_fragment_likely_readable(index), self.suspects.get(index, False)
 
         return sorted(range(self.stripe.scheme.disks), key=sort_key)
 
-    async def _attempt_with_retry(self, attempt: Callable[..., Awaitable[bool]]) -> None:
+    async def _attempt_read_with_retry(self, attempt: Callable[..., Awaitable[bool]]) -> None:
         """Run an attempt. If it fails, look up the fragments' disks again and retry without the slow-disk timeout.
 
         Raises Corrupt (NoGoodCopy) or Unavailable (NoCopyReached) if the retry fails too.
@@ -193,7 +197,7 @@ class StripeFragmentReader:
             return None
         hashes = bytes(tail[rest:length])
         if reason := chunk_mismatch_reason(self.stripe.chunk_id, self.shape.length, hashes):
-            raise self.mismatch_error(reason)
+            raise self.fragment_mismatch_error(reason)
         self._hashes = hashes
         return bytes(tail[:rest])
 
@@ -201,7 +205,7 @@ class StripeFragmentReader:
         """Read bytes of a fragment from whichever of its disks works, and return how many were read. `start` must be at
         a block boundary."""
         context, fragment = self._context, self.stripe.fragments[index]
-        nodes = context.nodes.read_candidates(fragment.holders)
+        nodes = context.nodes.candidate_daemons_for_read(fragment.holders)
         if len(nodes) < len(fragment.holders):
             self._faults.append(("unreachable", f"fragment {index} is on a disk that this process does not know"))
         got, is_slow = 0, False
@@ -244,5 +248,5 @@ class StripeFragmentReader:
                         got += len(piece)
                         timeout.deadline = trio.current_time() + silence_s
         except TrilithError as error:
-            return got, (classify_fault(error), error.message)
+            return got, (classify_read_error(error), error.message)
         return got, None if got == length else ("slow", f"the disk sent too little data within {silence_s:g} s")

@@ -16,7 +16,7 @@ import trio
 
 from api.core.data.chunk_upload import ChunkUpload, DiskPut, HashedChunk, UploadResources
 from api.core.data.coding.fragments import StripeLayout, encode
-from api.core.data.coding.placement import home_disks, plan_fragment_puts
+from api.core.data.coding.placement import plan_fragment_puts, preferred_disks_for_stripe
 from chunkd.protocol.client import ChunkClient, ChunkToPut
 from cluster.tasks import in_limited_thread
 from metaraft.protocol.commands.chunks import StoredChunk, StoredFragment
@@ -54,24 +54,26 @@ class StripeUpload(ChunkUpload):
         trace_id: str,
     ) -> None:
         super().__init__(shared, chunk, scheme, info, space=space, trace_id=trace_id)
-        self._homes = home_disks(chunk.chunk_id, scheme, shared.nodes.write_targets(info).placement(scheme.pool))
+        self._homes = preferred_disks_for_stripe(
+            chunk.chunk_id, scheme, shared.nodes.write_targets(info).placement(scheme.pool)
+        )
         self._late: set[bytes] = set()
         self._quiet_since = trio.current_time()
 
     @override
     def start(self) -> None:
         super().start()
-        self._shared.nursery.start_soon(self._watch_for_late_puts)
+        self._shared.nursery.start_soon(self._watch_for_slow_fragment_puts)
 
     @override
     def is_durable(self, zones: Zones, puts: Collection[DiskPut]) -> bool:
         return len(puts) > self._scheme.k and zones.is_stripe_durable(self._scheme, self._disks_by_fragment(puts))
 
     @override
-    def describe_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
+    def describe_durability_shortfall(self, zones: Zones, puts: Collection[DiskPut]) -> str:
         return (
-            f"{zones.worst_domain_loss(self._disks_by_fragment(puts))[1]} of {self._scheme.k} required fragments "
-            "outside one zone"
+            f"{zones.worst_failure_domain_loss(self._disks_by_fragment(puts))[1]} of {self._scheme.k} required "
+            "fragments outside one zone"
         )
 
     @override
@@ -79,7 +81,7 @@ class StripeUpload(ChunkUpload):
         return len(puts) == self._scheme.disks and {*puts} == {*map(DiskPut._make, enumerate(self._homes))}
 
     @override
-    def _additional_puts(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
+    def _additional_puts_to_start(self, chosen: list[DiskPut]) -> Iterable[DiskPut]:
         reliable = [disk_id for disk_id in self._usable if disk_id not in self._failing]
         at_home = [] if chosen else [DiskPut(*one) for one in enumerate(self._homes) if one[1] in reliable]
         in_time = [put for put in chosen if put.disk_id not in self._late or put in self.acks]
@@ -120,7 +122,7 @@ class StripeUpload(ChunkUpload):
             holders[put.number].append(put.disk_id)
         return holders
 
-    async def _watch_for_late_puts(self) -> None:
+    async def _watch_for_slow_fragment_puts(self) -> None:
         """Replace puts that take too long with puts to other disks, until the chunk is durable or has failed."""
         while True:
             since = self._quiet_since
@@ -131,11 +133,11 @@ class StripeUpload(ChunkUpload):
             if self._quiet_since == since:
                 self._quiet_since = trio.current_time()
                 if len({put.number for put in self.acks}) >= self._scheme.k:
-                    self._replace_late_puts()
+                    self._replace_slow_fragment_puts()
 
-    def _replace_late_puts(self) -> None:
+    def _replace_slow_fragment_puts(self) -> None:
         for disk_id in {put.disk_id for put in self._running} & self._usable.keys():
             self._late.add(disk_id)
             self._failing.add(disk_id)
-            self._shared.nodes.back_off(self._usable[disk_id])
+            self._shared.nodes.back_off_from_daemon(self._usable[disk_id])
         self._advance_upload()

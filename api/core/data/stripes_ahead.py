@@ -51,7 +51,7 @@ class Prefetch:
         self._ended = trio.Event()
         nursery.start_soon(self._run, buffer.retain())
 
-    async def bytes_from(self, index: int, at: int) -> memoryview:
+    async def wait_for_fragment_bytes(self, index: int, at: int) -> memoryview:
         """Wait for the prefetch, and return the verified bytes of a fragment's range from offset `at` on.
 
         The bytes are valid until `close`. They are incomplete if the fetch failed partway.
@@ -71,14 +71,14 @@ class Prefetch:
         try:
             with self._scope:
                 await buffer.allocate_huge_pages()
-                await self._read_all(buffer.view)
+                await self._read_all_fragments(buffer.view)
         except Exception as error:  # noqa: BLE001 - passed to the reading task, which raises it
             self._error = error
         finally:
             self._ended.set()
             buffer.release()
 
-    async def _read_all(self, free: memoryview) -> None:
+    async def _read_all_fragments(self, free: memoryview) -> None:
         async with trio.open_nursery() as nursery:
             for index, (start, stop) in self.ranges.items():
                 nursery.start_soon(self._read_fragment, index, free[: stop - start])
@@ -95,8 +95,8 @@ class Prefetch:
 
 
 class StripePrefetcher:
-    """Manages the stripe prefetches of one read, keyed by chunk segment. The owner must call `close_all` when the read
-    finishes."""
+    """Manages the stripe prefetches of one read, keyed by chunk segment. The owner must call `close_all_prefetches`
+    when the read finishes."""
 
     def __init__(
         self, nursery: trio.Nursery, pool: BufferPool, sources_of: Callable[[ListedStripe], StripeFragmentReader]
@@ -107,7 +107,7 @@ class StripePrefetcher:
         self._prefetches: dict[Segment, Prefetch] = {}
         self._stripes_max = STRIPES_MAX - 1
 
-    def prefetch_upcoming(self, segments: Iterable[tuple[Segment, ListedStripe]]) -> None:
+    def prefetch_upcoming_stripes(self, segments: Iterable[tuple[Segment, ListedStripe]]) -> None:
         """Start prefetching for the segment being read and the following segments, and close the prefetches of all
         other segments."""
         expected = dict(islice(segments, self._stripes_max))
@@ -119,25 +119,29 @@ class StripePrefetcher:
                 continue
             sources = self._sources_of(stripe)
             ranges = _fragment_ranges(segment, sources.shape.slice_bytes)
-            if not all(map(sources.is_likely_readable, ranges)) or any(map(sources.seems_congested, ranges)):
+            if not all(map(sources.is_fragment_likely_readable, ranges)) or any(
+                map(sources.fragment_disk_seems_congested, ranges)
+            ):
                 return
             if number == 0:
                 # The stripe reader streams the first fragment itself, so that the first byte does not wait for the
                 # other fragments.
                 del ranges[min(ranges)]
-            ranges = {index: one for index, one in ranges.items() if not sources.seems_cached(index, one[0])}
+            ranges = {
+                index: one for index, one in ranges.items() if not sources.fragment_seems_in_page_cache(index, one[0])
+            }
             if size := sum(stop - start for start, stop in ranges.values()):
-                buffer = self._pool.maybe_acquire_if_plentiful(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
+                buffer = self._pool.acquire_if_memory_plentiful(PIECE_BYTES if size <= PIECE_BYTES else CHUNK_BYTES)
                 if buffer is None:
                     return
                 self._prefetches[segment] = Prefetch(self._nursery, sources, ranges, buffer)
 
-    def prefetch_for(self, segment: Segment) -> Prefetch | None:
-        """Return the prefetch of a segment, or None. The prefetch is valid until `prefetch_upcoming`, `close_all` or
-        `pause` is called."""
+    def get_prefetch_for_segment(self, segment: Segment) -> Prefetch | None:
+        """Return the prefetch of a segment, or None. The prefetch is valid until `prefetch_upcoming_stripes`,
+        `close_all_prefetches` or `pause` is called."""
         return self._prefetches.get(segment)
 
-    def close_all(self) -> None:
+    def close_all_prefetches(self) -> None:
         """Close all prefetches."""
         while self._prefetches:
             self._prefetches.popitem()[1].close()
@@ -145,7 +149,7 @@ class StripePrefetcher:
     def pause(self) -> None:
         """Close all prefetches, and start no new ones until the client has read an entire segment without pausing."""
         self._stripes_max = 0
-        self.close_all()
+        self.close_all_prefetches()
 
 
 class PauseDetectingSink:

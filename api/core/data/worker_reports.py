@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.runtime.workers.states import GarbageState, LostObjects, Phase, WorkerState, WorkerStates
+from api.runtime.workers.states import GarbageCollectionBacklog, LostObjects, Phase, WorkerState, WorkerStates
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.failure_detector import DOWN_S
 from chunkd.protocol.messages import WorkerReport
@@ -28,7 +28,7 @@ WAIT_S = 1.0
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterWorkers:
+class ClusterWorkerStates:
     """The worker states of all processes, by process name. Times are Unix times on this host's clock.
 
     A process that is missing has not reported, so its state is unknown. `steward` is the process that holds the newest
@@ -38,7 +38,7 @@ class ClusterWorkers:
 
     by_process: dict[str, list[WorkerState]]
     steward: str | None
-    garbage: GarbageState | None = None
+    garbage: GarbageCollectionBacklog | None = None
     limited: tuple[tuple[str, str], ...] = ()
     phases: dict[str, Phase] = field(default_factory=dict)
     restarts_stalled: bool = False
@@ -55,7 +55,7 @@ class ClusterWorkers:
     unsupervised: frozenset[str] = frozenset()
 
 
-async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkers:
+async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWorkerStates:
     """Fetch the newest worker report of each process from the chunk daemons. Never raises an error.
 
     `is_command` means that the caller is a CLI command. A command may share its name with a process, so it adds no
@@ -69,16 +69,16 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
             reports.extend(await node.worker_reports(deadline=trio.current_time() + WAIT_S))
 
     async with trio.open_nursery() as nursery:
-        for node in sorted(nodes.responding(), key=nodes.is_failing)[:QUERIED_DAEMONS_MAX]:
+        for node in sorted(nodes.responding_daemons(), key=nodes.is_failing)[:QUERIED_DAEMONS_MAX]:
             nursery.start_soon(fetch_reports, node)
     found: dict[str, WorkerStates] = {}
     previous = []
     for report in sorted(reports, key=lambda report: report.age_s):
         with suppress(*UNDECODABLE):
             if report.age_s >= age_s_max:
-                previous.append(decode_workers(report.workers, now).alerts)
+                previous.append(decode_worker_report(report.workers, now).alerts)
             elif report.process not in found:
-                found[report.process] = decode_workers(report.workers, now - report.age_s)
+                found[report.process] = decode_worker_report(report.workers, now - report.age_s)
     epoch, steward = max(((one.epoch, name) for name, one in found.items()), default=(0, ""))
     # Skip stewards with an older lease epoch: they have been replaced, but have not noticed yet.
     by_process = {name: one.states for name, one in sorted(found.items()) if one.epoch in (0, epoch)}
@@ -90,7 +90,7 @@ async def read_workers(nodes: Nodes, *, is_command: bool = False) -> ClusterWork
     lost = found[steward].lost if epoch else None
     holder, started_s = steward if epoch else None, {name: one.started_s for name, one in found.items()}
     proxies = tuple(sorted({one.unknown_proxy[0] for one in found.values() if one.unknown_proxy}))
-    return ClusterWorkers(
+    return ClusterWorkerStates(
         by_process,
         holder,
         garbage,
@@ -121,11 +121,11 @@ async def publish_workers(nodes: Nodes, *, is_last: bool = False) -> None:
             await node.status(deadline=trio.current_time() + WAIT_S, workers=nodes.workers.encode(), is_last=is_last)
 
     async with trio.open_nursery() as nursery:
-        for node in nodes.responding():
+        for node in nodes.responding_daemons():
             nursery.start_soon(send, node)
 
 
-def decode_workers(encoded: bytes, sent_at: float) -> WorkerStates:
+def decode_worker_report(encoded: bytes, sent_at: float) -> WorkerStates:
     """Decode a worker report, and convert its times to the clock on which the report was sent at `sent_at`."""
     workers = msgspec.msgpack.decode(encoded, type=WorkerStates)
     for state in workers.states:

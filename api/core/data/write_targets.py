@@ -77,10 +77,10 @@ def too_few_disks_error(zones: Zones, scheme: Scheme, states: Mapping[bytes, str
     text = f"{up} up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
     if len(ok) >= scheme.write_quorum:
         text += f" in more than one zone, but only zone {zones.by_disk[ok[0]]} accepts chunks"
-    return write_refusal(text, is_for_lack_of_space=zones.is_durable(scheme, ok + full))
+    return write_refused_error(text, is_for_lack_of_space=zones.is_durable(scheme, ok + full))
 
 
-def write_refusal(text: str, *, is_for_lack_of_space: bool) -> Unavailable:
+def write_refused_error(text: str, *, is_for_lack_of_space: bool) -> Unavailable:
     """Return the error for a write with too few disks.
 
     The code is NoSpace if `is_for_lack_of_space` is true, which means that the write would succeed if the full disks

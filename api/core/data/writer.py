@@ -30,7 +30,7 @@ from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
 from api.runtime.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
-from cluster.idle import sleep_until_poll
+from cluster.idle import sleep_until_next_poll
 from cluster.limits import CHUNK_BYTES
 from cluster.machine import available_cores_rounded_up
 from cluster.memory import memory_budget
@@ -105,13 +105,13 @@ class StoredBody:
         """Return the chunks with all acknowledgements so far. Call this again for each commit command that is built."""
         return self.pending.prepare_commit()
 
-    async def renew_after_refusal(self) -> None:
+    async def renew_chunks_after_refused_commit(self) -> None:
         """Renew the garbage collection protection of all chunks with the current revision, after a commit was refused
         with PutAgain. Call `chunks` again afterwards.
 
         Raises Unavailable (PutAgain) if some chunks have been deleted. Only the client could send their bytes again.
         """
-        await self.pending.renew_after_refusal()
+        await self.pending.renew_chunks_after_refused_commit()
 
     def mark_committed(self) -> None:
         """Record that the command built from the last `chunks()` has been committed. Later replicas are reported
@@ -142,12 +142,12 @@ class Writer:
         self._shared: UploadResources | None = None
         self._stragglers: dict[ChunkUpload, None] = {}
         self._uploads: dict[BodyReceiver, None] = {}
-        buffers.on_shortage = self._free_memory
+        buffers.on_shortage = self._free_buffers_for_waiting_transfers
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run the background tasks of uploads: transfers to disks, digests, and reports after the commit."""
         if os.environ.pop(CRASHED_VARIABLE, ""):
-            self.record_crash()
+            self.request_replica_scan_after_crash()
         async with trio.open_nursery() as nursery:
             cores = max(2, available_cores_rounded_up())
             self._shared = UploadResources(
@@ -155,7 +155,7 @@ class Writer:
                 self._buffers,
                 self._config,
                 # The number of threads is limited by the memory budget, because compression copies a chunk.
-                trio.CapacityLimiter(memory_budget.scaled_count(8 * CHUNK_BYTES, cores)),
+                trio.CapacityLimiter(memory_budget.count_fitting_in_budget(8 * CHUNK_BYTES, cores)),
                 trio.CapacityLimiter(cores - 1),
                 nursery,
                 self._late_acks,
@@ -168,10 +168,11 @@ class Writer:
                 nursery.start_soon(self._trim_buffers)
                 task_status.started()
                 while True:
-                    await sleep_until_poll(_UPLOAD_CHECK_S)
+                    await sleep_until_next_poll(_UPLOAD_CHECK_S)
                     for upload in self._uploads:
-                        upload.start_renewal_if_due()
-                    self._free_memory(self._buffers.all_waiters)  # an upload may have held a buffer for too long by now
+                        upload.start_gc_protection_if_due()
+                    # An upload may have held a buffer for too long by now.
+                    self._free_buffers_for_waiting_transfers(self._buffers.total_waiting_tasks)
             finally:
                 self._shared = None
 
@@ -186,7 +187,7 @@ class Writer:
         await self._late_acks.finish(wait_s)
         await self._repair_reports.finish(wait_s)
 
-    def record_crash(self) -> None:
+    def request_replica_scan_after_crash(self) -> None:
         """Make the steward scan all chunks, because a process has crashed and may have lost transfers and their
         reports."""
         self._repair_reports.record_dropped_report()
@@ -289,7 +290,7 @@ class Writer:
             )
         chunks = PendingChunks(self._shared, scheme, space=space, trace_id="")
         try:
-            await chunks.check_disks()
+            await chunks.check_enough_disks()
             yield chunks
         except BaseException as error:
             chunks.abandon(is_refused=isinstance(error, Refused))
@@ -298,10 +299,10 @@ class Writer:
 
     async def _trim_buffers(self) -> None:
         while True:
-            await sleep_until_poll(TRIM_S)
-            await self._buffers.trim()
+            await sleep_until_next_poll(TRIM_S)
+            await self._buffers.unmap_idle_buffers()
 
-    def _free_memory(self, waiting: int = 1) -> None:
+    def _free_buffers_for_waiting_transfers(self, waiting: int = 1) -> None:
         """Free one buffer for each waiting transfer, by cancelling the oldest leftover writes of chunks that are
         already durable, or by storing slowly filling chunks before they are full."""
         for straggler in list(islice(self._stragglers, waiting)):

@@ -20,8 +20,8 @@ from api.core.encryption.sealing import (
     KEY_BYTES,
     bad_seal_error,
     derive_subkey,
-    encode_pairs,
-    parse_pairs,
+    encode_name_value_pairs,
+    parse_name_value_pairs,
     seal,
     unseal,
 )
@@ -35,7 +35,7 @@ from metaraft.protocol.model import (
     Inline,
     Parts,
     Version,
-    pack_parts,
+    pack_part_numbers_and_sizes,
 )
 
 if TYPE_CHECKING:
@@ -73,14 +73,14 @@ class PartKey:
 
     def apply_keystream(self, offset: int, data: bytes) -> bytes:
         """Encrypt or decrypt the bytes that begin at `offset` in the part."""
-        return self.stream_at(offset).update(data)
+        return self.cipher_stream_at_offset(offset).update(data)
 
     def apply_keystream_into(self, offset: int, data: memoryview, into: memoryview) -> None:
         """Encrypt or decrypt the bytes that begin at `offset` into `into`, which has the same length and may be `data`
         itself."""
-        self.stream_at(offset).update_into(data, into)
+        self.cipher_stream_at_offset(offset).update_into(data, into)
 
-    def stream_at(self, offset: int) -> "ciphers.CipherContext":
+    def cipher_stream_at_offset(self, offset: int) -> "ciphers.CipherContext":
         """Return a cipher context that encrypts or decrypts the part's bytes sequentially from `offset` on."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
         counter = ciphers.modes.CTR(block.to_bytes(_AES_BLOCK_BYTES))
@@ -101,7 +101,7 @@ class PartSecret(NamedTuple):
     @property
     def checksums(self) -> Mapping[str, bytes]:
         """The part's checksum values, keyed by algorithm. They are parsed on demand, because few reads need them."""
-        return parse_pairs(self.checksum_pairs)
+        return parse_name_value_pairs(self.checksum_pairs)
 
 
 class ObjectKey:
@@ -129,7 +129,7 @@ class ObjectKey:
 
     # ---- parts
 
-    def seal_part(self, number: int, size: int, stored_content: StoredContent, part: PartSecret) -> bytes:
+    def encrypt_part_secret(self, number: int, size: int, stored_content: StoredContent, part: PartSecret) -> bytes:
         """Encrypt a part's key and digests. The resulting seal can only be opened with the same part number, size and
         stored content."""
         plain = part.key.secret + part.md5 + part.checksum_pairs
@@ -137,8 +137,8 @@ class ObjectKey:
             self.secret, "part key", plain, _part_associated_data(number, size, stored_content)
         )
 
-    def open_part(self, number: int, size: int, stored_content: StoredContent, sealed: bytes) -> PartSecret:
-        """Decrypt a seal made by `seal_part`, and return the part's key and digests.
+    def decrypt_part_secret(self, number: int, size: int, stored_content: StoredContent, sealed: bytes) -> PartSecret:
+        """Decrypt a seal made by `encrypt_part_secret`, and return the part's key and digests.
 
         `number` and `size` must come from a list of parts whose tag has been verified.
         """
@@ -153,8 +153,8 @@ class ObjectKey:
 
     @property
     def list_key(self) -> bytes:
-        """The key that authenticates the object's list of parts (`part_list_tag`). It cannot decrypt any content or
-        digest."""
+        """The key that authenticates the object's list of parts (`part_list_authentication_tag`). It cannot decrypt any
+        content or digest."""
         return derive_subkey(self.secret, "list")
 
     def verify_part_list(self, version: Version) -> None:
@@ -168,12 +168,12 @@ class ObjectKey:
 
     # ---- digests
 
-    def public_md5(self, number: int, md5: bytes) -> bytes:
+    def md5_for_metadata_row(self, number: int, md5: bytes) -> bytes:
         """Return the value that a part's metadata row and ETag contain: the MD5 of the plaintext, or a keyed hash if
         digests are hidden."""
         return self.keyed_hash("etag", _NUMBER.pack(number) + md5)[:_MD5_BYTES] if self.hides_digests else md5
 
-    def public_checksums(self, checksums: Checksums) -> Checksums:
+    def checksums_for_metadata_row(self, checksums: Checksums) -> Checksums:
         """Return the checksums to store in a metadata row. Their values are removed if digests are hidden."""
         if not self.hides_digests:
             return checksums
@@ -183,20 +183,25 @@ class ObjectKey:
         """Return a hash of the data that can only be computed with this key."""
         return mac(derive_subkey(self.secret, purpose), data)
 
-    def seal_checksums(self, checksums: Checksums, parts: PartList) -> bytes:
+    def encrypt_checksums(self, checksums: Checksums, parts: PartList) -> bytes:
         """Encrypt the checksum values that are hidden from an object's metadata row. Return empty bytes if no values
         are hidden."""
         if not (self.hides_digests and checksums):
             return b""
-        return seal(self.secret, "checksums", encode_pairs(checksum_values(checksums)), pack_parts(parts))
+        return seal(
+            self.secret,
+            "checksums",
+            encode_name_value_pairs(checksum_values(checksums)),
+            pack_part_numbers_and_sizes(parts),
+        )
 
-    def open_checksums(self, version: Version) -> Checksums:
+    def decrypt_checksums(self, version: Version) -> Checksums:
         """Return the checksums of an encrypted version, with any hidden values decrypted."""
         assert version.encryption is not None
         if not has_hidden_checksums(version.checksums):
             return version.checksums
         parts, _ = _pack_part_list(version.body)
-        values = parse_pairs(self._unseal("checksums", version.encryption.checksums, parts))
+        values = parse_name_value_pairs(self._unseal("checksums", version.encryption.checksums, parts))
         return with_checksum_values(version.checksums, values)
 
 
@@ -215,15 +220,18 @@ class PartWriteAttempt:
         """Return the MD5, the checksums and the encrypted part key to store in the part's metadata row, given the
         digests of the part's plaintext."""
         key = self._object_key
-        sealed = key.seal_part(
-            self._number, size, stored_content, PartSecret(self.key, md5, encode_pairs(checksum_values(checksums)))
+        sealed = key.encrypt_part_secret(
+            self._number,
+            size,
+            stored_content,
+            PartSecret(self.key, md5, encode_name_value_pairs(checksum_values(checksums))),
         )
-        return key.public_md5(self._number, md5), key.public_checksums(checksums), sealed
+        return key.md5_for_metadata_row(self._number, md5), key.checksums_for_metadata_row(checksums), sealed
 
 
-def part_list_tag(list_key: bytes, parts: PartList) -> bytes:
+def part_list_authentication_tag(list_key: bytes, parts: PartList) -> bytes:
     """Return the authentication tag that proves that an object has exactly these parts."""
-    return mac(list_key, pack_parts(parts))
+    return mac(list_key, pack_part_numbers_and_sizes(parts))
 
 
 def part_numbers_and_sizes(body: Body) -> PartList:
@@ -280,6 +288,6 @@ def _encode_frames(ref: ChunkRef) -> bytes:
 def _pack_part_list(body: Body) -> tuple[bytes, int]:
     """Return the serialized list of a body's parts, and the sum of their sizes."""
     if isinstance(body, AssembledBody):
-        return body.packed_parts, body.part_offsets[-1]
+        return body.packed_part_numbers_and_sizes, body.part_offsets[-1]
     parts = part_numbers_and_sizes(body)
-    return pack_parts(parts), sum([size for _, size in parts])
+    return pack_part_numbers_and_sizes(parts), sum([size for _, size in parts])

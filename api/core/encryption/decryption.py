@@ -54,13 +54,13 @@ class ReadDecryptor:
         self._stream: CipherContext | None = None
         self._at = self._stop = 0  # the range of the object that `_stream` can still decrypt
 
-    def open_part(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
+    def load_part_key(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
         """Decrypt and store the key of the next part, which begins at byte `start` of the object.
 
         Raises Corrupt if the part's seal is invalid or unexpected.
         """
         if self._key is not None:
-            key, stop = self._key.open_part(number, size, chunks, seal).key, start
+            key, stop = self._key.decrypt_part_secret(number, size, chunks, seal).key, start
             for has_frames, refs in groupby(chunks, lambda ref: ref.frames is not None):
                 stop += sum(ref.length for ref in refs)
                 self._ranges.append(_RangeWithPartKey(stop, start, key, has_frames))
@@ -75,8 +75,8 @@ class ReadDecryptor:
         """
         if self._key is None:
             return None
-        run = self._range_at(start)
-        return run.key.stream_at(start - run.part_start + offset).update
+        run = self._range_containing_offset(start)
+        return run.key.cipher_stream_at_offset(start - run.part_start + offset).update
 
     def decrypt_piece(self, offset: int, piece: memoryview) -> memoryview:
         """Return the plaintext of a piece that begins at `offset` in the object. A writable piece is decrypted in
@@ -91,8 +91,8 @@ class ReadDecryptor:
         rest = piece
         while rest:
             if offset != self._at or offset == self._stop:
-                run = self._range_at(offset)
-                self._stream = None if run.has_frames else run.key.stream_at(offset - run.part_start)
+                run = self._range_containing_offset(offset)
+                self._stream = None if run.has_frames else run.key.cipher_stream_at_offset(offset - run.part_start)
                 self._stop = run.stop
             some, rest = rest[: self._stop - offset], rest[self._stop - offset :]
             if self._stream is not None:
@@ -100,13 +100,13 @@ class ReadDecryptor:
             self._at = offset = offset + len(some)
         return piece
 
-    def _range_at(self, offset: int) -> _RangeWithPartKey:
+    def _range_containing_offset(self, offset: int) -> _RangeWithPartKey:
         run = self._ranges[bisect_right(self._ranges, offset, key=lambda run: run.stop)]
         assert run.part_start <= offset, "open_part() must be called before the part's bytes are decrypted"
         return run
 
 
-def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> bytes:
+def inline_body_plaintext(version: Version, body: Inline, key: ObjectKey | None) -> bytes:
     """Return the plaintext of an inline body. `key` is the object's key, or None if the version is unencrypted.
 
     Raises Corrupt if the body's seal is invalid or unexpected.
@@ -117,7 +117,7 @@ def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> byt
             raise bad_seal_error("the object's content has an encryption key, but the object has none")
         return body.data
     ((number, size),) = part_numbers_and_sizes(body)
-    return key.open_part(number, size, body.data, body.seal).key.apply_keystream(0, body.data)
+    return key.decrypt_part_secret(number, size, body.data, body.seal).key.apply_keystream(0, body.data)
 
 
 def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
@@ -128,7 +128,7 @@ def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
     head = part.head
     if key is None or not has_hidden_checksums(head.checksums):
         return head
-    secret = key.open_part(head.number, head.size, part.chunks, head.seal)
+    secret = key.decrypt_part_secret(head.number, head.size, part.chunks, head.seal)
     return replace(head, checksums=with_checksum_values(head.checksums, secret.checksums))
 
 

@@ -65,7 +65,7 @@ def parse_encryption_headers(request: Request, headers: Mapping[str, str] | None
     bucket_key = headers.get(BUCKET_KEY)
     if bucket_key is not None and bucket_key.lower() not in ("true", "false"):
         raise _invalid_argument_error(BUCKET_KEY, f"{BUCKET_KEY} must be true or false", bucket_key)
-    context = _parse_context(headers[CONTEXT]) if CONTEXT in headers else {}
+    context = _parse_encryption_context(headers[CONTEXT]) if CONTEXT in headers else {}
     enabled = None if bucket_key is None else bucket_key.lower() == "true"
     return EncryptionChoice(mode, headers.get(KEY_ID, ""), context, enabled, customer_key)
 
@@ -159,7 +159,7 @@ def _is_secure_transport(request: Request) -> bool:
         return False
 
 
-def _parse_context(text: str) -> dict[str, str]:
+def _parse_encryption_context(text: str) -> dict[str, str]:
     raw = _decode_base64(text)
     if len(raw) > CONTEXT_BYTES_MAX:
         message = f"the encryption context has {len(raw)} bytes; at most {CONTEXT_BYTES_MAX} are allowed"

@@ -67,19 +67,19 @@ def derive_subkey(key: bytes, purpose: str) -> bytes:
 
 def wrapped_key_associated_data(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
     """Return the associated data that binds a wrapped object key to its encryption mode, key id and context."""
-    entries = encode_pairs({name: value.encode() for name, value in context.items()}) if context else b""
+    entries = encode_name_value_pairs({name: value.encode() for name, value in context.items()}) if context else b""
     return _MODE_FIELDS[mode] + _length_prefixed(key_id.encode()) + len(context).to_bytes(4) + entries
 
 
-def encode_pairs(entries: Mapping[str, bytes]) -> bytes:
+def encode_name_value_pairs(entries: Mapping[str, bytes]) -> bytes:
     """Serialize a mapping canonically, so that equal mappings produce equal bytes."""
     # UTF-8 preserves the order of code points, so this also sorts the names by their bytes.
     return b"".join([_length_prefixed(name.encode()) + _length_prefixed(entries[name]) for name in sorted(entries)])
 
 
-def parse_pairs(data: bytes) -> dict[str, bytes]:
-    """Parse the output of `encode_pairs` into a dictionary. The input must be trusted, such as the contents of a
-    verified seal."""
+def parse_name_value_pairs(data: bytes) -> dict[str, bytes]:
+    """Parse the output of `encode_name_value_pairs` into a dictionary. The input must be trusted, such as the contents
+    of a verified seal."""
     fields, at = [], 0
     while at < len(data):
         start = at + 4

@@ -62,7 +62,9 @@ def event_type_matches(event_type: str, name: str) -> bool:
     return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
 
 
-def change_kinds_of(event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS) -> frozenset[ChangeKind]:
+def change_kinds_of_event_types(
+    event_types: Iterable[str], names: Mapping[ChangeKind, str] = EVENTS
+) -> frozenset[ChangeKind]:
     """Return the kinds of changes that these event types select."""
     return frozenset(
         kind for one in event_types for kind, name in names.items() if event_type_matches(one, f"s3:{name}")
@@ -103,7 +105,9 @@ def event_record(change: Change, source: EventSource, configuration_id: str) -> 
     }
 
 
-def minio_record(change: Change, source: EventSource, configuration_id: str, version: Version | None) -> dict[str, Any]:
+def minio_event_record(
+    change: Change, source: EventSource, configuration_id: str, version: Version | None
+) -> dict[str, Any]:
     """Return the event record for a change in MinIO's format. `version` is the changed version, if it still exists."""
     record, address = event_record(change, source, configuration_id), change.origin.address
     record["s3"]["object"] |= {"key": quote_plus(change.key)} | minio_metadata(version)

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from api.core.events.targets import reseal_target
+from api.core.events.targets import reencrypt_target_credentials
 from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -28,7 +28,7 @@ async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], 
         if sealer.is_encrypted_with_current_key(target.sealed):
             continue
         try:
-            command = SetTarget(reseal_target(target, sealer))
+            command = SetTarget(reencrypt_target_credentials(target, sealer))
         except Refused as error:
             warn(error.message)
         else:

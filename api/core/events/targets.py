@@ -12,7 +12,7 @@ from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 _ARN = re.compile(r"arn:([^:]+):(?:sqs|sns|lambda|s3):[^:]*:([^:]*):(?:function:)?([^:]+)")
 
 
-def arn_of(target: Target) -> str:
+def target_arn_of(target: Target) -> str:
     """Return the ARN by which a bucket's configuration refers to a target.
 
     The format suits both tools: Terraform accepts only AWS partitions, and `mc event` only the services sqs, sns and
@@ -44,12 +44,12 @@ def target_name_from_arn(arn: str) -> str | None:
     return account if partition == "minio" and account not in ("", "_") else name
 
 
-def allows_account(target: Target, account: str) -> bool:
+def target_allows_account(target: Target, account: str) -> bool:
     """Return whether a target's allow list lets the buckets of an account use it."""
     return account in target.accounts or ALL_ACCOUNTS in target.accounts
 
 
-def seal_credentials(
+def encrypt_target_credentials(
     sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "", session_token: str = ""
 ) -> bytes:
     """Encrypt a target's credentials, and return the value for its field `sealed`.
@@ -57,14 +57,14 @@ def seal_credentials(
     Releases below level 4 cannot read the result if it contains a session token.
     """
     secrets = [secret, certificate, signing_secret, *filter(None, [session_token])]
-    return sealer.seal(msgspec.json.encode(secrets).decode(), _seal_context(name))
+    return sealer.seal(msgspec.json.encode(secrets).decode(), _credentials_associated_data(name))
 
 
-def unseal_destination(target: Target, sealer: Sealer) -> Destination:
+def decrypt_target_destination(target: Target, sealer: Sealer) -> Destination:
     """Return a target's destination with decrypted credentials. Raises Refused (NoClusterKey) if they cannot be
     decrypted."""
     try:
-        opened = sealer.unseal(target.sealed, _seal_context(target.name))
+        opened = sealer.unseal(target.sealed, _credentials_associated_data(target.name))
     except Corrupt:
         message = f"this host's cluster key does not decrypt the credentials of the target {target.name!r}"
         raise Refused("NoClusterKey", message) from None
@@ -72,16 +72,16 @@ def unseal_destination(target: Target, sealer: Sealer) -> Destination:
     return Destination(target.url, target.user, secret, target.ca, *others)
 
 
-def reseal_target(target: Target, sealer: Sealer) -> Target:
+def reencrypt_target_credentials(target: Target, sealer: Sealer) -> Target:
     """Return a target with its credentials re-encrypted with the current cluster key. Raises Refused (NoClusterKey)."""
-    opened = unseal_destination(target, sealer)
-    sealed = seal_credentials(
+    opened = decrypt_target_destination(target, sealer)
+    sealed = encrypt_target_credentials(
         sealer, target.name, opened.secret, opened.certificate, opened.signing_secret, opened.session_token
     )
     return msgspec.structs.replace(target, sealed=sealed)
 
 
-def _seal_context(name: str) -> str:
+def _credentials_associated_data(name: str) -> str:
     """Return the associated data that binds encrypted credentials to a target.
 
     Access keys never contain a slash, so a target's secret cannot be decrypted as a user's secret, or the reverse.

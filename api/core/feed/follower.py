@@ -47,7 +47,7 @@ class ChangeHandler(Protocol):
     async def handle(self, change: Change) -> None:
         """Deliver a change. If this raises an error, the change is retried."""
 
-    async def handle_gap(self, gap: FeedGap) -> None:
+    async def handle_missed_changes(self, gap: FeedGap) -> None:
         """Handle changes that the subscription has missed. This is called before any call of `handle`, and is retried
         after an error."""
 
@@ -101,9 +101,9 @@ class FeedFollower:
         self._logged = ""
         self._work, self._capacity_available, self._progressed = _WakeupEvent(), _WakeupEvent(), _WakeupEvent()
 
-    def skip_to(self, cursor: int) -> None:
+    def skip_to_cursor(self, cursor: int) -> None:
         """Skip the changes up to the cursor stored in the metadata, which an operator may have moved forward."""
-        self._window.skip_to(cursor)
+        self._window.skip_to_cursor(cursor)
         self._signal_progress()
 
     async def run(self, open_handler: OpenHandler) -> None:
@@ -124,13 +124,13 @@ class FeedFollower:
             try:
                 async with open_handler(self._feed, self._subscription) as handler:
                     if self._gap is not None:
-                        await handler.handle_gap(self._gap)
+                        await handler.handle_missed_changes(self._gap)
                     self._gap, self._is_broken = None, False
                     await self._dispatch_changes(handler)
             except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
                 failures, self._is_broken = failures + 1, True
-                self._record_failure(error)
-            await trio.sleep(BACKOFF.delay_after(failures))
+                self._record_delivery_failure(error)
+            await trio.sleep(BACKOFF.delay_after_failures(failures))
 
     async def _dispatch_changes(self, handler: ChangeHandler) -> None:
         window = self._window = DeliveryWindow(self._window.cursor, handler.parallel)
@@ -138,7 +138,7 @@ class FeedFollower:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._read_changes_forever, handler)
             while True:
-                while (change := window.take_next(trio.current_time())) is not None:
+                while (change := window.take_next_change(trio.current_time())) is not None:
                     nursery.start_soon(self._deliver_change, handler, change)
                 if window.has_capacity:
                     self._capacity_available.set()
@@ -168,7 +168,7 @@ class FeedFollower:
             await handler.handle(change)
         except Exception as error:  # noqa: BLE001 - a bug in one target's client library must not stop the steward
             self._window.fail(change, trio.current_time())
-            self._record_failure(error)
+            self._record_delivery_failure(error)
         else:
             self._window.finish(change)
             self._delivered += 1
@@ -181,7 +181,12 @@ class FeedFollower:
             window, gap = self._window, self._gap
             failing = window.failing or int(self._is_broken)
             progress = SubscriptionProgress(
-                window.cursor, window.finished_ahead, self._delivered, self._failures, failing, *self._error
+                window.cursor,
+                window.finished_changes_after_cursor,
+                self._delivered,
+                self._failures,
+                failing,
+                *self._error,
             )
             if (progress, gap) == self._stored:
                 await self._progressed.wait()
@@ -198,19 +203,19 @@ class FeedFollower:
         self._work.set()
         self._progressed.set()
 
-    def _record_failure(self, error: Exception) -> None:
+    def _record_delivery_failure(self, error: Exception) -> None:
         self._failures += 1
         self._error = _error_code_and_reason(error)[1][:MESSAGE_CHARACTERS_MAX], self._meta.client.state_time_ms
-        self._log_once("delivery_failed", error)
+        self._log_error_once("delivery_failed", error)
         self._signal_progress()
 
     def _record_metadata_error(self, event: str, error: TrilithError) -> None:
         # SubscriptionChanged only means that the steward is about to replace this follower.
         if error.code != "SubscriptionChanged":
-            self._log_once(event, error)
+            self._log_error_once(event, error)
             record_error(error, f"bucket {self._feed.bucket}")
 
-    def _log_once(self, event: str, error: Exception) -> None:
+    def _log_error_once(self, event: str, error: Exception) -> None:
         code, reason = _error_code_and_reason(error)
         if code != self._logged:
             _log.warning(event, bucket=self._feed.bucket, target=self._subscription.name, code=code, reason=reason)

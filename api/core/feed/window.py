@@ -67,7 +67,7 @@ class DeliveryWindow:
         return max(self._skipped, 0 if self._last is None else self._last.revision)
 
     @property
-    def finished_ahead(self) -> int:
+    def finished_changes_after_cursor(self) -> int:
         """The number of finished changes after the cursor."""
         if self._last is None or not self._unfinished:
             return 0
@@ -84,15 +84,15 @@ class DeliveryWindow:
 
     @property
     def next_attempt_at(self) -> float:
-        """The time at which `take_next` will return a change, unless the state changes before then."""
+        """The time at which `take_next_change` will return a change, unless the state changes before then."""
         if self._consecutive_failures >= DOWN_AFTER_FAILURES:
             return self._probe_at if self._keys and not self._running else math.inf
         if len(self._running) >= self._parallel:
             return math.inf
-        return -math.inf if self._ready else self._retry_at
+        return -math.inf if self._ready else self._next_retry_time
 
     @property
-    def _retry_at(self) -> float:
+    def _next_retry_time(self) -> float:
         return self._retries[0][0] if self._retries and self._retrying < max(1, self._parallel // 2) else math.inf
 
     def add(self, changes: Iterable[Change], wants: Callable[[Change], bool]) -> None:
@@ -106,13 +106,13 @@ class DeliveryWindow:
                     self._ready.append(change.key)
                 self._keys[change.key].append(change)
 
-    def take_next(self, now: float) -> Change | None:
+    def take_next_change(self, now: float) -> Change | None:
         """Return a change to deliver now, or None if none is due. The caller must then call `finish` or `fail`."""
         if self.next_attempt_at > now:
             return None
         if self._consecutive_failures >= DOWN_AFTER_FAILURES and self._ready:
             key = self._ready.pop()  # tries the newest key, in case the target only rejects a run of older keys
-        elif self._consecutive_failures >= DOWN_AFTER_FAILURES or self._retry_at <= now:
+        elif self._consecutive_failures >= DOWN_AFTER_FAILURES or self._next_retry_time <= now:
             _, key = heapq.heappop(self._retries)
             self._retrying += 1
         else:
@@ -122,29 +122,29 @@ class DeliveryWindow:
 
     def finish(self, change: Change) -> None:
         """Record that a change was delivered."""
-        self._end_attempt(change)
+        self._end_delivery_attempt(change)
         self._consecutive_failures = 0
         self._unfinished.pop(change.revision, None)
         self._keys[change.key].popleft()
-        self._advance_key(change.key)
+        self._queue_next_change_of_key(change.key)
 
     def fail(self, change: Change, now: float) -> None:
         """Record that the delivery of a change has failed, and schedule a retry."""
         key = change.key
-        self._end_attempt(change)
+        self._end_delivery_attempt(change)
         if key not in self._failures or self._consecutive_failures >= DOWN_AFTER_FAILURES:
             self._consecutive_failures += 1
-            self._probe_at = now + Backoff(BACKOFF.first_s, PROBE_S_MAX).delay_after(
+            self._probe_at = now + Backoff(BACKOFF.first_s, PROBE_S_MAX).delay_after_failures(
                 self._consecutive_failures - DOWN_AFTER_FAILURES + 1
             )
         if change.revision <= self._skipped:
-            self._advance_key(key)
+            self._queue_next_change_of_key(key)
             return
         failures = self._failures[key] = self._failures.get(key, 0) + 1
         longest_s = max(BACKOFF.longest_s, len(self._failures) / RETRIES_PER_S_MAX)
-        heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).delay_after(failures), key))
+        heapq.heappush(self._retries, (now + Backoff(BACKOFF.first_s, longest_s).delay_after_failures(failures), key))
 
-    def skip_to(self, cursor: int) -> None:
+    def skip_to_cursor(self, cursor: int) -> None:
         """Discard the unfinished changes up to a cursor without delivering them."""
         if cursor <= self.cursor:
             return
@@ -157,13 +157,13 @@ class DeliveryWindow:
         self._retries = sorted(retry for retry in self._retries if retry[1] not in idle)
         for key in freed:
             if key in idle:
-                self._advance_key(key)
+                self._queue_next_change_of_key(key)
 
-    def _end_attempt(self, change: Change) -> None:
+    def _end_delivery_attempt(self, change: Change) -> None:
         self._running.remove(change.key)
         self._retrying -= change.key in self._failures
 
-    def _advance_key(self, key: str) -> None:
+    def _queue_next_change_of_key(self, key: str) -> None:
         """Queue the next change of a key for its first attempt, after dropping any skipped changes."""
         self._failures.pop(key, None)
         changes = self._keys[key]

@@ -14,14 +14,14 @@ from api.core.kms.material import (
     can_decrypt_key,
     decrypt_credentials,
     new_key_id,
-    new_version,
-    with_credentials,
+    new_named_key_version,
+    with_encrypted_credentials,
 )
-from api.core.kms.problems import WRONG_CLUSTER_KEY, KeyHealthChecker, expiry_warning
-from api.core.kms.registry import read_keys
+from api.core.kms.problems import WRONG_CLUSTER_KEY, KeyHealthChecker, credentials_expiry_warning
+from api.core.kms.registry import read_named_keys
 from api.core.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
 from api.core.kms.service import KeyService
-from api.core.kms.vault_state import add_samples, read_shared_state
+from api.core.kms.vault_state import read_shared_state, store_sample_ciphertexts
 from api.runtime.http.timestamps import iso_time
 from cluster.config import KEY_NAME
 from cluster.errors import Corrupt, Refused, Unavailable, suppress_refused, translate_refusal
@@ -60,23 +60,27 @@ class KeyAdministration:
         self._keys = keys
         self._problems = problems
 
-    async def show_all(self, call: Call) -> NamedKeyList:
+    async def show_all_keys(self, call: Call) -> NamedKeyList:
         """Return all named keys, with their usage and their problems."""
-        listed = await read_keys(MetaCalls(self._meta, until=call.deadline))
+        listed = await read_named_keys(MetaCalls(self._meta, until=call.deadline))
         states = await self._problems.check_keys(listed)
         names: dict[str, str] = {}
-        entries = [await self._build_entry(one, one.key, names, call) for one in listed if one.key is not None]
+        entries = [
+            await self._build_named_key_entry(one, one.key, names, call) for one in listed if one.key is not None
+        ]
         for entry in entries:
             entry.problem = states.problems.get(entry.name)
             if expiry := states.expiries.get(entry.name):
-                entry.warning = expiry_warning(entry.name, expiry)
-        return NamedKeyList(entries, {one.name: one.unreadable_count for one in listed if one.unreadable_count})
+                entry.warning = credentials_expiry_warning(entry.name, expiry)
+        return NamedKeyList(
+            entries, {one.name: one.unreadable_object_count for one in listed if one.unreadable_object_count}
+        )
 
     async def show(self, name: str, call: Call) -> NamedKeyEntry:
         """Return one named key with its usage, without probing Vault. Raises Refused (NoSuchNamedKey)."""
-        for one in await read_keys(MetaCalls(self._meta, until=call.deadline)):
+        for one in await read_named_keys(MetaCalls(self._meta, until=call.deadline)):
             if one.name == name and one.key is not None:
-                entry = await self._build_entry(one, one.key, {}, call)
+                entry = await self._build_named_key_entry(one, one.key, {}, call)
                 entry.problem = (
                     None
                     if can_decrypt_key(self._keys.sealer, one.key_with_needed_versions or one.key)
@@ -97,13 +101,13 @@ class KeyAdministration:
             vault = await self._configure_and_test_vault(
                 new.name, VaultKey("", "transit", new.name, "", b""), new.vault, None
             )
-        version = new_version(self._keys.sealer, key_id, 1, in_vault=vault is not None)
+        version = new_named_key_version(self._keys.sealer, key_id, 1, in_vault=vault is not None)
         await self._commit(AddNamedKey(new.name, key_id, version, vault, users), new.name, call)
 
     async def change(self, name: str, change: KeyChangeBody, call: Call) -> None:
         """Enable or disable a named key, or change its users or its Vault settings. Raises Refused (NoSuchNamedKey,
         NoSuchUser, InvalidArgument)."""
-        key = await self._find(name, call)
+        key = await self._find_named_key(name, call)
         users = None if change.users is None else await self._user_ids(change.users, call)
         vault = None
         if change.vault is not None:
@@ -120,7 +124,7 @@ class KeyAdministration:
             )
             vault = await self._configure_and_test_vault(name, key.vault, change.vault, VaultSharedState(samples))
             if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
-                await self._require_same_key(name, key.vault, vault)
+                await self._require_same_vault_key(name, key.vault, vault)
         await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
 
     async def rotate(self, name: str, call: Call) -> str | None:
@@ -129,7 +133,7 @@ class KeyAdministration:
 
         Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
         """
-        key, warning = await self._find(name, call), None
+        key, warning = await self._find_named_key(name, call), None
         number = key.versions[0].number + 1
         if key.vault is not None and key.enabled:
             vault = await self._keys.vault_client(name, key.vault)
@@ -137,8 +141,10 @@ class KeyAdministration:
             await vault.probe(key.vault)
             warning = None if await vault.rotate(key.vault) else _NOT_ROTATED_WARNING
             sample = await vault.probe(key.vault)
-            await add_samples(MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample})
-        version = new_version(self._keys.sealer, key.key_id, number, in_vault=key.vault is not None)
+            await store_sample_ciphertexts(
+                MetaCalls(self._meta, until=call.deadline), self._keys.sealer, key, {number: sample}
+            )
+        version = new_named_key_version(self._keys.sealer, key.key_id, number, in_vault=key.vault is not None)
         await self._commit(RotateNamedKey(name, key.key_id, version), name, call)
         return warning
 
@@ -152,7 +158,7 @@ class KeyAdministration:
         key = call.idempotency_key(type(command).__name__, "", name, None)
         await self._meta.commit(command, deadline=call.deadline, key=key, trace_id=call.trace_id)
 
-    async def _find(self, name: str, call: Call) -> NamedKey:
+    async def _find_named_key(self, name: str, call: Call) -> NamedKey:
         await self._meta.require_level(3, "encryption")
         key = (await call.read(self._meta, GetNamedKey(name))).key
         if key is None:
@@ -170,7 +176,9 @@ class KeyAdministration:
         if body.kubernetes_role or body.auth_mount:
             await self._meta.require_level(4, "a Vault login with Kubernetes or at a custom auth path")
         vault, credentials = self._apply_vault_changes(name, old, body)
-        client = await self._keys.vault_client(name, with_credentials(self._keys.sealer, name, vault, credentials))
+        client = await self._keys.vault_client(
+            name, with_encrypted_credentials(self._keys.sealer, name, vault, credentials)
+        )
         try:
             if credentials.needs_login and (body.secret or body.kubernetes_role):
                 await client.log_in()
@@ -181,7 +189,7 @@ class KeyAdministration:
                 raise
             raise Refused("VaultUnusable", error.message) from None
         credentials = replace(credentials, notes=shared_state or VaultSharedState(((1, sample),)))
-        return with_credentials(self._keys.sealer, name, vault, credentials)
+        return with_encrypted_credentials(self._keys.sealer, name, vault, credentials)
 
     def _apply_vault_changes(self, name: str, old: VaultKey, body: VaultBody) -> tuple[VaultKey, VaultCredentials]:
         given = {field: value for field, value in asdict(body).items() if value is not None}
@@ -210,7 +218,7 @@ class KeyAdministration:
             )
         return vault, credentials
 
-    async def _require_same_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
+    async def _require_same_vault_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
         """Check that the new Vault location can decrypt what the old location encrypts. Raises Refused (VaultUnusable)
         otherwise.
 
@@ -242,7 +250,7 @@ class KeyAdministration:
         assert user is not None, "a query for a user returns a user"
         return user.canonical_id
 
-    async def _build_entry(
+    async def _build_named_key_entry(
         self, listed: ListedNamedKey, key: NamedKey, names: dict[str, str], call: Call
     ) -> NamedKeyEntry:
         """Build the JSON entry of a named key. `names` is a cache of user names by id."""
@@ -261,7 +269,7 @@ class KeyAdministration:
             vault=None if vault is None else VaultEntry(vault.url, vault.mount, vault.key, vault.namespace),
             versions=sum(use.versions for use in uses),
             uploads=sum(use.uploads for use in uses),
-            outdated=listed.outdated_count,
+            outdated=listed.outdated_key_use_count,
         )
 
     async def _user_name(self, user_id: str, call: Call) -> str:

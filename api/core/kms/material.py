@@ -52,7 +52,7 @@ def new_key_id() -> str:
     return os.urandom(16).hex()
 
 
-def new_version(sealer: Sealer, key_id: str, number: int, *, in_vault: bool = False) -> KeyVersion:
+def new_named_key_version(sealer: Sealer, key_id: str, number: int, *, in_vault: bool = False) -> KeyVersion:
     """Create a version of a named key with random key material. A version of a key in Vault has no material of its
     own."""
     if in_vault:
@@ -67,7 +67,7 @@ def decrypt_key_material(sealer: Sealer, key: NamedKey, version: KeyVersion) -> 
     )
 
 
-def with_credentials(sealer: Sealer, name: str, vault: VaultKey, credentials: VaultCredentials) -> VaultKey:
+def with_encrypted_credentials(sealer: Sealer, name: str, vault: VaultKey, credentials: VaultCredentials) -> VaultKey:
     """Return a copy of the Vault settings that contains these credentials, encrypted with the cluster key."""
     return replace(
         vault, sealed=sealer.seal(msgspec.json.encode(credentials).decode(), _vault_associated_data(name, vault))
@@ -81,7 +81,7 @@ def decrypt_credentials(sealer: Sealer, name: str, vault: VaultKey) -> VaultCred
     )
 
 
-def reseal_key(sealer: Sealer, key: NamedKey) -> NamedKey:
+def reencrypt_named_key(sealer: Sealer, key: NamedKey) -> NamedKey:
     """Return the named key with all its secrets encrypted under the current cluster key. Secrets that no cluster key
     can decrypt stay unchanged."""
 
@@ -103,7 +103,7 @@ def reseal_key(sealer: Sealer, key: NamedKey) -> NamedKey:
     return replace(key, versions=tuple(versions), vault=vault)
 
 
-def sealing_key_hashes(key: NamedKey) -> list[str]:
+def encrypting_cluster_key_hashes(key: NamedKey) -> list[str]:
     """Return the hashes of the cluster keys that encrypt a named key's secrets, as `trilith cluster-key list` shows
     them."""
     secrets = [version.sealed for version in key.versions] if key.vault is None else [key.vault.sealed]

@@ -14,7 +14,13 @@ from msgspec.structs import replace
 
 from api.core.access.call import Call
 from api.core.encryption.choice import EncryptionChoice
-from api.core.encryption.cipher import Checksums, ObjectKey, PartList, part_list_tag, part_numbers_and_sizes
+from api.core.encryption.cipher import (
+    Checksums,
+    ObjectKey,
+    PartList,
+    part_list_authentication_tag,
+    part_numbers_and_sizes,
+)
 from api.core.encryption.sealing import seal, unseal, wrapped_key_associated_data
 from api.core.kms.names import key_name
 from api.core.kms.permissions import NamedKeyUse
@@ -46,7 +52,7 @@ _KEY_MISMATCH_MESSAGE = "The provided encryption parameters did not match the on
 
 
 @record
-class NewKey:
+class NewObjectKey:
     """The plaintext key of a new object or upload, and its wrapped form for the metadata."""
 
     key: ObjectKey
@@ -54,7 +60,10 @@ class NewKey:
 
     def encryption_for_object(self, parts: PartList, checksums: Checksums) -> Encryption:
         """Return the encryption metadata of a version with these parts and checksums."""
-        tag, sealed = part_list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
+        tag, sealed = (
+            part_list_authentication_tag(self.key.list_key, parts),
+            self.key.encrypt_checksums(checksums, parts),
+        )
         return replace(self.encryption, list_tag=tag, checksums=sealed)
 
 
@@ -68,7 +77,7 @@ class ObjectKeys:
 
     async def create_key(
         self, choice: EncryptionChoice, name: BucketAndKey, call: Call, key: ObjectKey | None = None
-    ) -> NewKey:
+    ) -> NewObjectKey:
         """Generate and wrap a random key for a new object. For a copy that shares chunks, wrap the source's `key`
         instead."""
         assert choice.mode is not None, "the bucket's default encryption mode must already be applied"
@@ -80,7 +89,7 @@ class ObjectKeys:
         else:
             await self._meta.require_level(3, "encryption")
             wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
-        return NewKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
+        return NewObjectKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
 
     async def encryption_for_shared_copy(
         self, source: Version, key: ObjectKey | None, choice: EncryptionChoice, name: BucketAndKey, call: Call
@@ -114,7 +123,7 @@ class ObjectKeys:
         new = await self.create_key(choice, name, call)
         if choice.mode != "customer":
             return new.encryption
-        list_key = await self._key_service.wrap_list_key(new.key.list_key, new.encryption.key.sealed, call)
+        list_key = await self._key_service.wrap_part_list_key(new.key.list_key, new.encryption.key.sealed, call)
         return replace(new.encryption, list_key=list_key)
 
     async def unwrap_version_key(
@@ -138,7 +147,7 @@ class ObjectKeys:
             )
             return kept[1]
         key = await self._unwrap_and_verify_parts(version, name, None, call)
-        if key is not None and self._key_service.is_wrapped_in_cluster(encryption.key):
+        if key is not None and self._key_service.is_wrapped_by_key_in_cluster(encryption.key):
             self._cache[encryption.key.sealed] = checked, key
             if len(self._cache) > CACHED_KEYS_MAX:
                 self._cache.popitem(last=False)
@@ -156,11 +165,13 @@ class ObjectKeys:
         if mode is not None and (encryption is None or encryption.mode != mode):
             raise Refused("InvalidRequest", _NOT_APPLICABLE_MESSAGE)
         with translate_refusal("WrongCustomerKey", "InvalidRequest", _KEY_MISMATCH_MESSAGE):
-            return await self._unwrap(
+            return await self._unwrap_object_key(
                 encryption, (bucket, upload.key), requested.customer_key, call, _UPLOAD_KEY_REQUIRED_MESSAGE
             )
 
-    async def unwrap_pending_key(self, encryption: Encryption, name: BucketAndKey, call: Call) -> ObjectKey:
+    async def unwrap_key_of_pending_encryption(
+        self, encryption: Encryption, name: BucketAndKey, call: Call
+    ) -> ObjectKey:
         """Decrypt the object key with which the steward has begun to encrypt an existing version."""
         return ObjectKey(
             await self._key_service.unwrap(
@@ -188,7 +199,7 @@ class ObjectKeys:
     async def unwrap_part_list_key(self, encryption: Encryption, call: Call) -> bytes:
         """Decrypt the key that authenticates an SSE-C upload's list of parts, for a completion without the client's
         key."""
-        return await self._key_service.unwrap_list_key(encryption, call)
+        return await self._key_service.unwrap_part_list_key(encryption, call)
 
     def reported_encryption(
         self, encryption: Encryption | None, customer_key: bytes | None = None
@@ -226,12 +237,12 @@ class ObjectKeys:
     async def _unwrap_and_verify_parts(
         self, version: Version, name: BucketAndKey, customer_key: bytes | None, call: Call
     ) -> ObjectKey | None:
-        key = await self._unwrap(version.encryption, name, customer_key, call, _KEY_REQUIRED_MESSAGE)
+        key = await self._unwrap_object_key(version.encryption, name, customer_key, call, _KEY_REQUIRED_MESSAGE)
         if key is not None:
             key.verify_part_list(version)
         return key
 
-    async def _unwrap(
+    async def _unwrap_object_key(
         self, encryption: Encryption | None, name: BucketAndKey, customer_key: bytes | None, call: Call, if_missing: str
     ) -> ObjectKey | None:
         if encryption is None or encryption.mode != "customer":

@@ -12,8 +12,8 @@ policies'):
 from collections.abc import Mapping
 from typing import Literal, NamedTuple
 
-from api.core.access.policies.condition_keys import tag_keys
-from api.core.access.policies.decision import Caller, Decision, decide_for_caller
+from api.core.access.policies.condition_keys import prefixed_tag_condition_keys
+from api.core.access.policies.decision import Caller, Decision, decide_by_caller_policies
 from api.core.access.principal import Context
 from metaraft.protocol.named_keys import ANY_KEY_USER, NamedKey, WrappedKey
 
@@ -36,7 +36,7 @@ def decide_key_use(caller: Caller, use: NamedKeyUse, key: NamedKey, arn: str, re
     """Decide whether a caller may use a named key other than `default`. `root` is the canonical id of root's
     account."""
     facts = _kms_condition_keys(caller, use, arn, request) if caller.condition_keys else {}
-    by_account = decide_for_caller(caller, use.action, arn, facts)
+    by_account = decide_by_caller_policies(caller, use.action, arn, facts)
     if by_account.by == "statement" and not by_account.allowed:
         return by_account
     own_id = caller.account if caller.kind == "root" else caller.facts.get("aws:userid")
@@ -56,7 +56,7 @@ def _kms_condition_keys(
     context |= {"aws:s3:arn": use.object_arn} if use.object_arn else {}
     return {
         **{name: value for name, value in request.facts().items() if name.startswith("aws:")},
-        **tag_keys("kms:encryptioncontext", context, ":"),
+        **prefixed_tag_condition_keys("kms:encryptioncontext", context, ":"),
         "kms:encryptioncontextkeys": tuple(context),
         "kms:viaservice": f"s3.{region}.amazonaws.com",
         "kms:calleraccount": caller.account_id,

@@ -15,7 +15,7 @@ import trio
 
 from api.core.kms.material import can_decrypt_key
 from api.core.kms.service import KeyService
-from api.core.kms.vault import Expiry
+from api.core.kms.vault import CredentialsExpiry
 from api.core.kms.vault_state import read_shared_state
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.errors import TrilithError, Unavailable
@@ -46,16 +46,16 @@ _RESTORE_KEY_ADVICE = (
 
 
 @dataclass(slots=True)
-class KeyStates:
+class NamedKeyHealth:
     """The health of the enabled named keys, keyed by name: why a key does not work, and when its Vault credentials
     expire."""
 
     problems: dict[str, str] = field(default_factory=dict)
-    expiries: dict[str, Expiry] = field(default_factory=dict)
+    expiries: dict[str, CredentialsExpiry] = field(default_factory=dict)
     unprobed: int = 0
 
 
-class _Probe(NamedTuple):
+class _VaultKeyProbe(NamedTuple):
     name: str
     key: VaultKey
     samples: tuple[bytes, ...]
@@ -64,7 +64,7 @@ class _Probe(NamedTuple):
 class _ProbeResult(NamedTuple):
     fresh_until: float = -math.inf
     problem: str = ""
-    expiry: Expiry | None = None
+    expiry: CredentialsExpiry | None = None
 
 
 class KeyHealthChecker:
@@ -72,11 +72,11 @@ class KeyHealthChecker:
 
     def __init__(self, keys: KeyService) -> None:
         self._keys = keys
-        self._results: dict[_Probe, _ProbeResult] = {}
+        self._results: dict[_VaultKeyProbe, _ProbeResult] = {}
 
-    async def check_keys(self, listed: Iterable[ListedNamedKey]) -> KeyStates:
+    async def check_keys(self, listed: Iterable[ListedNamedKey]) -> NamedKeyHealth:
         """Check the enabled named keys, and return their problems and the expiry of their credentials."""
-        states, probes = KeyStates(), {}
+        states, probes = NamedKeyHealth(), {}
         for one in listed:
             if (key := one.key_with_needed_versions) is None or not key.enabled:
                 continue
@@ -86,7 +86,7 @@ class KeyHealthChecker:
             elif refusal := read_shared_state(self._keys.sealer, key).refusal:
                 states.problems[key.name] = refusal
             elif key.vault is not None:
-                probes[key.name] = _Probe(key.name, key.vault, self._ciphertexts_to_probe(one, key))
+                probes[key.name] = _VaultKeyProbe(key.name, key.vault, self._ciphertexts_to_probe(one, key))
         results = await self._refresh_probes(probes.values())
         for name, probe in probes.items():
             result = results[probe]
@@ -101,9 +101,9 @@ class KeyHealthChecker:
         samples = list(read_shared_state(self._keys.sealer, key).samples)
         if refused := self._keys.undecryptable_keys.get(key.key_id):
             samples.append((refused.version, refused.sealed))
-        return tuple(sample for version, sample in samples if version in listed.used_versions)
+        return tuple(sample for version, sample in samples if version in listed.used_key_versions)
 
-    async def _refresh_probes(self, probes: Iterable[_Probe]) -> dict[_Probe, _ProbeResult]:
+    async def _refresh_probes(self, probes: Iterable[_VaultKeyProbe]) -> dict[_VaultKeyProbe, _ProbeResult]:
         self._results = results = {probe: self._results.get(probe, _ProbeResult()) for probe in probes}
         began, waiting = trio.current_time(), iter(sorted(results, key=lambda probe: results[probe].fresh_until))
 
@@ -117,7 +117,7 @@ class KeyHealthChecker:
                 nursery.start_soon(work)
         return results
 
-    async def _run_probe(self, probe: _Probe) -> _ProbeResult:
+    async def _run_probe(self, probe: _VaultKeyProbe) -> _ProbeResult:
         problem, expiry = f"Vault at {probe.key.url} did not respond within {PROBE_S:g} s", None
         with trio.move_on_after(PROBE_S):
             try:
@@ -136,7 +136,7 @@ class KeyHealthChecker:
         return _ProbeResult(trio.current_time() + (FAILED_PROBE_CACHE_S if problem else PROBE_CACHE_S), problem, expiry)
 
 
-def expiry_warning(name: str, expiry: Expiry) -> str:
+def credentials_expiry_warning(name: str, expiry: CredentialsExpiry) -> str:
     """Return the warning about Vault credentials that will expire."""
     when = (
         "Vault's max_lease_ttl, because it is not a periodic token"

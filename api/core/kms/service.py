@@ -25,7 +25,7 @@ from api.core.kms.material import (
     decrypt_credentials,
     decrypt_key_material,
     new_key_id,
-    new_version,
+    new_named_key_version,
 )
 from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE, key_name, no_such_key
 from api.core.kms.permissions import NamedKeyUse, decide_key_use
@@ -102,7 +102,7 @@ class KeyService:
         object, or of its bucket if that uses a bucket key. Raises Refused (NoSuchNamedKey, NamedKeyDisabled,
         AccessDenied, LevelTooLow).
         """
-        known = await self._authorize_and_track(
+        known = await self._authorize_and_track_key_use(
             NamedKeyUse("kms:GenerateDataKey", key_name(key_id), context, arn), call
         )
         return await self._seal(
@@ -113,48 +113,54 @@ class KeyService:
         """Unwrap the object key of a version or upload that the call has read. Raises Refused (NamedKeyUnusable), and
         the errors of `wrap`."""
         wrapped, context = encryption.key, encryption.context
-        known = await self._authorize_and_track(NamedKeyUse("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
+        known = await self._authorize_and_track_key_use(
+            NamedKeyUse("kms:Decrypt", wrapped.name, context, arn, wrapped), call
+        )
         return await self._unseal(
             known, "object key", wrapped, wrapped_key_associated_data(encryption.mode, wrapped.key_id, context)
         )
 
     async def authorize_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
         """Perform the checks of `unwrap` without unwrapping, for a caller that has cached the object key."""
-        await self._authorize_and_track(
+        await self._authorize_and_track_key_use(
             NamedKeyUse("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call
         )
 
     async def authorize_use(self, use: NamedKeyUse, call: Call) -> None:
         """Check that the caller may use a named key in this way, without using the key. Raises Refused otherwise."""
-        await self._authorize_and_track(use, call)
+        await self._authorize_and_track_key_use(use, call)
 
-    def is_wrapped_in_cluster(self, wrapped: WrappedKey) -> bool:
+    def is_wrapped_by_key_in_cluster(self, wrapped: WrappedKey) -> bool:
         """Return whether an object key is known to be wrapped by a named key in the cluster, rather than by Vault or by
         a client's key."""
         known = self._known.get(wrapped.name)
         return known is not None and known.key.key_id == wrapped.key_id and known.key.vault is None
 
-    async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
+    async def wrap_part_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
         """Wrap the key that authenticates an SSE-C upload's list of parts. It is wrapped with the default key, so that
         completing the upload does not need the client's key."""
-        known = await self._authorize_and_track(NamedKeyUse("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
+        known = await self._authorize_and_track_key_use(NamedKeyUse("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
         return await self._seal(known, "list key", list_key, sealed_object_key)
 
-    async def unwrap_list_key(self, encryption: Encryption, call: Call) -> bytes:
+    async def unwrap_part_list_key(self, encryption: Encryption, call: Call) -> bytes:
         """Unwrap the key that authenticates an SSE-C upload's list of parts."""
         wrapped = encryption.list_key
         if wrapped is None:
             raise Corrupt(
                 "BadSeal", "the metadata of this SSE-C upload lacks the key that authenticates its list of parts"
             )
-        known = await self._authorize_and_track(NamedKeyUse("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
+        known = await self._authorize_and_track_key_use(
+            NamedKeyUse("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call
+        )
         return await self._unseal(known, "list key", wrapped, encryption.key.sealed)
 
     async def rewrap(self, encryption: Encryption, call: Call) -> WrappedKey:
         """Return the key in `encryption.key_wrapped_by_named_key`, wrapped again with the newest version of its named
         key. Raises the errors of `wrap`."""
         if encryption.list_key is not None:
-            return await self.wrap_list_key(await self.unwrap_list_key(encryption, call), encryption.key.sealed, call)
+            return await self.wrap_part_list_key(
+                await self.unwrap_part_list_key(encryption, call), encryption.key.sealed, call
+            )
         object_key = await self.unwrap(encryption, call)
         return await self.wrap(encryption.mode, encryption.key.name, encryption.context, object_key, call)
 
@@ -181,7 +187,7 @@ class KeyService:
         return WrappedKey(sealed, key.name, key.key_id, version.number)
 
     async def _unseal(self, known: _CachedNamedKey, purpose: str, wrapped: WrappedKey, associated: bytes) -> bytes:
-        key, version = known.key, known.key.wrapping_version(wrapped)
+        key, version = known.key, known.key.version_that_wrapped_key(wrapped)
         assert version is not None, "the authorization of the key has checked that the key version exists"
         if key.vault is None:
             return unseal(self._key_material(known, version), purpose, wrapped.sealed, associated)
@@ -197,15 +203,15 @@ class KeyService:
             known.versions[version.number] = decrypt_key_material(self.sealer, known.key, version)
         return known.versions[version.number]
 
-    async def _authorize_and_track(self, use: NamedKeyUse, call: Call) -> _CachedNamedKey:
+    async def _authorize_and_track_key_use(self, use: NamedKeyUse, call: Call) -> _CachedNamedKey:
         """Authorize a use of a named key, and return the key. The call's later reads and commits verify that the
         decision still holds."""
 
         async def decide_again(call: Call) -> int:
-            return (await self._decide(use, call))[1]
+            return (await self._authorize_key_use(use, call))[1]
 
         try:
-            known, revision = await self._decide(use, call)
+            known, revision = await self._authorize_key_use(use, call)
         except Refused:
             if not call.authorization.confirmed:  # the key name may have come from the cached row of a deleted bucket
                 await call.confirm_authorization()
@@ -213,7 +219,7 @@ class KeyService:
         call.authorization.add_decision(self._meta, decide_again, revision)
         return known
 
-    async def _decide(self, use: NamedKeyUse, call: Call) -> tuple[_CachedNamedKey, int]:
+    async def _authorize_key_use(self, use: NamedKeyUse, call: Call) -> tuple[_CachedNamedKey, int]:
         """Authorize a use of a named key, and return the key and the access revision of the decision. The key is always
         read again before a denial."""
         subject = named_key_subject(use.name)
@@ -224,20 +230,20 @@ class KeyService:
             if (
                 is_fresh
                 or known is None
-                or not self._meta.access_changes.are_unchanged_since((subject,), known.revision)
+                or not self._meta.access_changes.are_rules_unchanged_since_revision((subject,), known.revision)
             ):
-                known, is_fresh = await self._read_and_cache(use.name, call, create=use.wrapped is None), True
+                known, is_fresh = await self._read_and_cache_named_key(use.name, call, create=use.wrapped is None), True
             try:
-                await self._check_use(use, known.key, call, is_final=is_fresh)
+                await self._check_key_use(use, known.key, call, is_final=is_fresh)
             except Refused:
                 if is_fresh:
                     raise
                 is_fresh = True
                 continue
-            if call.authorization.is_unchanged(self._meta, revision):
+            if call.authorization.are_rules_unchanged_since(self._meta, revision):
                 return known, revision
 
-    async def _check_use(self, use: NamedKeyUse, key: NamedKey, call: Call, *, is_final: bool) -> None:
+    async def _check_key_use(self, use: NamedKeyUse, key: NamedKey, call: Call, *, is_final: bool) -> None:
         if key.name != DEFAULT_KEY:
             principal, arn = call.principal, self.arn(key.name)
             if self._keyring is not None:
@@ -252,10 +258,10 @@ class KeyService:
                 raise access_denied_error(principal, f"do {use.action} with the key {key.name!r}")
         if not key.enabled:
             raise Refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
-        if use.wrapped is not None and key.wrapping_version(use.wrapped) is None:
+        if use.wrapped is not None and key.version_that_wrapped_key(use.wrapped) is None:
             raise _key_removed_error(key.name)
 
-    async def _read_and_cache(self, name: str, call: Call, *, create: bool) -> _CachedNamedKey:
+    async def _read_and_cache_named_key(self, name: str, call: Call, *, create: bool) -> _CachedNamedKey:
         """Read a named key and cache it. With `create`, a missing `default` key is created; only one of several
         concurrent attempts succeeds."""
         self._known.pop(name, None)
@@ -264,7 +270,7 @@ class KeyService:
         if found.key is None and create and name == DEFAULT_KEY:
             with suppress(Refused):  # another process may have created the key; the next read shows whether it exists
                 key_id = new_key_id()
-                command = AddNamedKey(name, key_id, new_version(self.sealer, key_id, 1))
+                command = AddNamedKey(name, key_id, new_named_key_version(self.sealer, key_id, 1))
                 await self._meta.commit(command, deadline=call.deadline, trace_id=call.trace_id)
                 _log.warning("default_key_created", advice=CLUSTER_KEY_BACKUP_ADVICE)
             found = await call.read(self._meta, GetNamedKey(name))

@@ -53,11 +53,11 @@ _SET_COMMAND = "`trilith kms set NAME --vault-token-file FILE`"
 _SET_ROLE_COMMAND = "`trilith kms set NAME --vault-role-id ID --vault-token-file FILE`"
 
 
-class SecretRefused(Unavailable):
+class SecretIdRefused(Unavailable):
     """A refused login that counts towards the lockout of the AppRole."""
 
 
-class Expiry(NamedTuple):
+class CredentialsExpiry(NamedTuple):
     """The expiry of Vault credentials, and how to replace them. `at_s` is a Unix time, or None if Vault does not report
     the time yet."""
 
@@ -116,14 +116,14 @@ class Vault:
         self._logging_in = trio.Lock()
         self._next_login_at, self._login_error = -math.inf, ""
         self._role_to_look_up = ""
-        self._secret_id_expiry: Expiry | None = None
+        self._secret_id_expiry: CredentialsExpiry | None = None
 
     async def encrypt(self, key: VaultKey, plain: bytes, *, may_create: bool = False) -> bytes:
         """Encrypt with the newest version of a key. Raises Unavailable."""
         body = {"plaintext": base64.b64encode(plain).decode()} | ({} if may_create else _PREVENT_KEY_CREATION)
         _, found = await self._call(f"{key.mount}/encrypt/{key.key}", body)
         if found.data is None or not found.data.ciphertext:
-            raise self._unavailable("sent no ciphertext")
+            raise self._unavailable_error("sent no ciphertext")
         return found.data.ciphertext.encode()
 
     async def decrypt(self, key: VaultKey, sealed: bytes) -> bytes:
@@ -138,14 +138,14 @@ class Vault:
             )
             raise Refused("NamedKeyUnusable", f"{message}: {_error_text(found)}")
         if found.data is None:
-            raise self._unavailable("sent no plaintext")
+            raise self._unavailable_error("sent no plaintext")
         return found.data.plaintext
 
     async def probe(self, key: VaultKey, *, may_create: bool = False) -> bytes:
         """Test a key by encrypting and decrypting once, and return the ciphertext. Raises the errors of `decrypt`."""
         sealed = await self.encrypt(key, plain := bytes(64), may_create=may_create)
         if await self.decrypt(key, sealed) != plain:
-            raise self._unavailable("returned different data after encrypting and decrypting a test value")
+            raise self._unavailable_error("returned different data after encrypting and decrypting a test value")
         return sealed
 
     async def rotate(self, key: VaultKey) -> bool:
@@ -161,7 +161,7 @@ class Vault:
         _, found = await self._call("auth/token/renew-self", {}, expected=400)
         return found.auth.lease_duration if found.auth and found.auth.lease_duration else math.inf
 
-    async def credentials_expiry(self) -> Expiry | None:
+    async def credentials_expiry(self) -> CredentialsExpiry | None:
         """Return the expiry of credentials that have just worked. Returns None if they do not expire, or are not
         allowed to look up their expiry."""
         if not self._credentials.needs_login:
@@ -173,7 +173,7 @@ class Vault:
             self._role_to_look_up = ""
             # Vault reports the year 1 for a secret id that never expires.
             if found.data and (at_ms := parse_iso_ms(found.data.expiration_time) or 0) > 0:
-                self._secret_id_expiry = Expiry(
+                self._secret_id_expiry = CredentialsExpiry(
                     "secret id", at_ms / 1000, f"set a new secret id with {_SET_ROLE_COMMAND}"
                 )
         return self._secret_id_expiry
@@ -206,12 +206,12 @@ class Vault:
                 if status == 403 != expected:
                     self._next_login_at = trio.current_time() + LOGIN_PAUSE_S
         if waiting.cancelled_caught:
-            raise self._unavailable(f"did not respond within {CALL_TIMEOUT_S:g} s")
+            raise self._unavailable_error(f"did not respond within {CALL_TIMEOUT_S:g} s")
         if status in (200, 204, expected):
             return status, found
         ended = "" if self._credentials.needs_login else f"; if the token has expired, replace it with {_SET_COMMAND}"
         remedy = f"; the key must exist, and a Vault policy must allow this request{ended}" if status == 403 else ""
-        raise self._unavailable(f"answered {status} to {path}: {_error_text(found)}{remedy}")
+        raise self._unavailable_error(f"answered {status} to {path}: {_error_text(found)}{remedy}")
 
     async def _refresh_token(self, refused: str) -> str:
         """Log in if the current token is the `refused` token, and return the current token.
@@ -237,7 +237,7 @@ class Vault:
             return await trio.to_thread.run_sync(read_secret, file)
         except OSError as error:
             remedy = f"mount the token at that path, or set {JWT_VARIABLE} to its path"
-            raise self._unavailable(
+            raise self._unavailable_error(
                 f"needs a service account's token, but {file} cannot be read: {error.strerror}; {remedy}"
             ) from None
 
@@ -251,8 +251,8 @@ class Vault:
         # the other hosts.
         elif self._credentials.role_id and status == 400 and "source address" not in reason:
             remedy = f"set a valid secret id with {_SET_ROLE_COMMAND}"
-            return SecretRefused("VaultUnavailable", f"Vault at {self._url} {text}; {remedy}")
-        return self._unavailable(text)
+            return SecretIdRefused("VaultUnavailable", f"Vault at {self._url} {text}; {remedy}")
+        return self._unavailable_error(text)
 
     async def _send(self, path: str, body: dict[str, str] | None, token: str) -> tuple[int, _Response]:
         """POST the body to Vault, or send a GET if there is no body. Follows redirects from a standby server to the
@@ -263,18 +263,22 @@ class Vault:
             try:
                 status, fields, received = await self._service.call_with_headers(url, headers, sent)
             except OSError as error:
-                raise self._unavailable(f"{through}cannot be reached: {error}") from None
+                raise self._unavailable_error(f"{through}cannot be reached: {error}") from None
             try:
                 if status != 307:
                     return status, msgspec.json.decode(received or b"{}", type=_Response)
             except UNDECODABLE:
-                raise self._unavailable(f"{through}answered {status} with a body that is not Vault's JSON") from None
+                raise self._unavailable_error(
+                    f"{through}answered {status} with a body that is not Vault's JSON"
+                ) from None
             if not may_follow_redirect(url, location := fields.get("location", ""), path):
-                raise self._unavailable("redirects to another path, or to an address without https; check its api_addr")
+                raise self._unavailable_error(
+                    "redirects to another path, or to an address without https; check its api_addr"
+                )
             url, through = location, f"redirects to {urlsplit(location).netloc}, which "
-        raise self._unavailable("redirects too many times; check the api_addr of its servers")
+        raise self._unavailable_error("redirects too many times; check the api_addr of its servers")
 
-    def _unavailable(self, reason: str) -> Unavailable:
+    def _unavailable_error(self, reason: str) -> Unavailable:
         return Unavailable("VaultUnavailable", f"Vault at {self._url} {reason}")
 
 
@@ -294,7 +298,7 @@ def ciphertext_key_version(sealed: bytes) -> int:
     return int(number) if number.isdigit() else 0
 
 
-def _token_expiry(token: _ResponseData) -> Expiry | None:
+def _token_expiry(token: _ResponseData) -> CredentialsExpiry | None:
     """Return when a token expires, or None if it can be renewed forever.
 
     Only a periodic token can be renewed forever. Any other token is about to expire when Vault grants a shorter renewal
@@ -306,10 +310,10 @@ def _token_expiry(token: _ResponseData) -> Expiry | None:
     issued_s, expires_s = ((parse_iso_ms(text) or 0) / 1000 for text in (token.issue_time, token.expire_time))
     granted_s = expires_s - (token.last_renewal_time or issued_s)
     if not token.renewable or (not token.period and granted_s < token.creation_ttl - 1):
-        return Expiry("token", expires_s, remedy)
+        return CredentialsExpiry("token", expires_s, remedy)
     if token.explicit_max_ttl:
-        return Expiry("token", issued_s + token.explicit_max_ttl, remedy)
-    return None if token.period else Expiry("token", None, remedy)
+        return CredentialsExpiry("token", issued_s + token.explicit_max_ttl, remedy)
+    return None if token.period else CredentialsExpiry("token", None, remedy)
 
 
 def _error_text(response: _Response) -> str:

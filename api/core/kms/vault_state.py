@@ -10,9 +10,9 @@ from contextlib import asynccontextmanager, suppress
 import trio
 from msgspec.structs import replace
 
-from api.core.kms.material import VaultCredentials, VaultSharedState, decrypt_credentials, with_credentials
-from api.core.kms.registry import read_keys
-from api.core.kms.vault import CALL_TIMEOUT_S, SecretRefused
+from api.core.kms.material import VaultCredentials, VaultSharedState, decrypt_credentials, with_encrypted_credentials
+from api.core.kms.registry import read_named_keys
+from api.core.kms.vault import CALL_TIMEOUT_S, SecretIdRefused
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.sealing import Sealer
 from metaraft.protocol.calls import MetaCalls
@@ -35,7 +35,9 @@ def read_shared_state(sealer: Sealer, key: NamedKey) -> VaultSharedState:
     return VaultSharedState() if key.vault is None else decrypt_credentials(sealer, key.name, key.vault).notes
 
 
-async def add_samples(meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: Mapping[int, bytes]) -> None:
+async def store_sample_ciphertexts(
+    meta: MetaCalls, sealer: Sealer, key: NamedKey, samples: Mapping[int, bytes]
+) -> None:
     """Store sample ciphertexts by key version, and drop the samples of deleted versions. Raises Unavailable
     (NamedKeyChanged) after a concurrent change."""
     # Read the key again, because a login may have changed its shared state.
@@ -57,7 +59,7 @@ async def cluster_login_lock(
     key, refusal = await _acquire_login_lock(meta, sealer, credentials), ""
     try:
         yield
-    except SecretRefused as error:
+    except SecretIdRefused as error:
         refusal = error.message
         raise
     finally:
@@ -76,7 +78,7 @@ async def _acquire_login_lock(
     """Acquire the login lock, and return the named key whose shared state records the lock. Returns None if no key uses
     this secret id."""
     while True:
-        of_role = await _keys_of_role(meta, sealer, credentials.role_id)
+        of_role = await _named_keys_of_approle(meta, sealer, credentials.role_id)
         same = [(key, one.notes) for key, one in of_role if one.secret == credentials.secret]
         if not same:
             return None
@@ -93,9 +95,11 @@ async def _acquire_login_lock(
         await trio.sleep(_POLL_S)
 
 
-async def _keys_of_role(meta: MetaCalls, sealer: Sealer, role_id: str) -> list[tuple[NamedKey, VaultCredentials]]:
+async def _named_keys_of_approle(
+    meta: MetaCalls, sealer: Sealer, role_id: str
+) -> list[tuple[NamedKey, VaultCredentials]]:
     found = []
-    for one in await read_keys(meta):
+    for one in await read_named_keys(meta):
         if one.key is not None and one.key.vault is not None:
             with suppress(Corrupt):  # skip a key that cannot be decrypted; the cluster status reports it
                 found.append((one.key, decrypt_credentials(sealer, one.name, one.key.vault)))
@@ -108,6 +112,6 @@ async def _store_shared_state(
     """Replace the shared Vault state of a named key, provided that the key has not changed, and return the new key."""
     assert key.vault is not None, "only a key in Vault has a shared Vault state"
     credentials = replace(decrypt_credentials(sealer, key.name, key.vault), notes=shared_state)
-    new = replace(key, vault=with_credentials(sealer, key.name, key.vault, credentials))
+    new = replace(key, vault=with_encrypted_credentials(sealer, key.name, key.vault, credentials))
     await meta.commit(ResealNamedKey(key, new))
     return new

@@ -46,7 +46,7 @@ async def read_all_buckets(read: Read, query: ListBuckets) -> BucketsFound:
     return joined
 
 
-def usage_by_name(page: BucketsFound) -> dict[str, Usage]:
+def usage_by_bucket_name(page: BucketsFound) -> dict[str, Usage]:
     """Return the usage of each bucket in a page, keyed by bucket name. The query for the page must have set
     `with_usage`."""
     return {bucket.name: usage for bucket, usage in zip(page.buckets, page.usages, strict=True)}

@@ -40,7 +40,7 @@ class Snapshots:
         key = call.idempotency_key("AddSnapshot", bucket, "", label)
         return (await commit(self._meta, AddSnapshot(bucket, label), call, key)).snapshot
 
-    async def commit_change(self, command: RemoveSnapshot | SetHistory | SetSchedules, call: Call) -> None:
+    async def commit_snapshot_command(self, command: RemoveSnapshot | SetHistory | SetSchedules, call: Call) -> None:
         """Commit a command that removes a snapshot, or sets the history or the snapshot schedules of a bucket."""
         await commit(self._meta, command, call, call.idempotency_key("ChangePast", command.bucket, "", command))
 
@@ -56,12 +56,12 @@ class Snapshots:
             if not done.more or self._clock() >= until:
                 return KeyErased(versions, done.more)
 
-    async def resolve_point(self, bucket: str, text: str, call: Call) -> Point:
-        """Return the point in the bucket's past for a snapshot label or a timestamp. See `resolve_with_time` for the
-        errors."""
-        return (await self.resolve_with_time(bucket, text, call))[1]
+    async def resolve_point_in_time(self, bucket: str, text: str, call: Call) -> Point:
+        """Return the point in the bucket's past for a snapshot label or a timestamp. See `resolve_point_and_timestamp`
+        for the errors."""
+        return (await self.resolve_point_and_timestamp(bucket, text, call))[1]
 
-    async def resolve_with_time(self, bucket: str, text: str, call: Call) -> tuple[Bucket, Point, int]:
+    async def resolve_point_and_timestamp(self, bucket: str, text: str, call: Call) -> tuple[Bucket, Point, int]:
         """Resolve a snapshot label or an ISO 8601 timestamp. Return the bucket, the point in its past, and the time of
         that point.
 
@@ -72,7 +72,7 @@ class Snapshots:
         found = await self.find(bucket, call)
         snapshots = [listed.snapshot for listed in found.snapshots]
         if ":" not in text:
-            snapshot = _find_by_label(bucket, snapshots, text)
+            snapshot = _find_snapshot_by_label(bucket, snapshots, text)
             return found.past.bucket, Point(revision=snapshot.revision), snapshot.created_ms
         time_ms, oldest_ms = _parse_past_time(text), found.past.oldest_ms
         if oldest_ms is None or time_ms < oldest_ms:
@@ -88,7 +88,7 @@ class Snapshots:
         return found.past.bucket, Point(time_ms=time_ms), time_ms
 
 
-def _find_by_label(bucket: str, snapshots: list[Snapshot], label: str) -> Snapshot:
+def _find_snapshot_by_label(bucket: str, snapshots: list[Snapshot], label: str) -> Snapshot:
     for snapshot in snapshots:
         if snapshot.label == label:
             return snapshot

@@ -10,7 +10,7 @@ from typing import Literal, cast
 import trio
 
 from api.core.access.call import Call
-from api.core.data.coding.placement import automatic_coding, unsupported_coding_reason
+from api.core.data.coding.placement import choose_automatic_erasure_coding, unsupported_coding_reason
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
 from api.core.kms.names import key_name, no_such_key
 from api.core.operations.bucket_pages import read_buckets
@@ -183,7 +183,7 @@ class Buckets:
                 "BucketAlreadyExists", f"the bucket {name!r} already exists; use `trilith bucket set` to change it"
             )
 
-    async def choose_scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
+    async def choose_redundancy_scheme(self, copies: int | None, coded: str | None, call: Call) -> Scheme | None:
         """Return the storage scheme for a number of copies or an erasure coding, or None if neither is given.
 
         Raises Refused (InvalidArgument) if no write could succeed with the scheme, because a write must store a
@@ -213,7 +213,9 @@ class Buckets:
                 "InvalidArgument", f"the erasure coding {text[:20]!r} is not valid; write it like 4+2, or use auto"
             )
         disks = (await read(self._meta, GetSpace(), call)).space.disks
-        scheme = automatic_coding(disks) if text == "auto" else ErasureCoded(int(match[1]), int(match[2]))
+        scheme = (
+            choose_automatic_erasure_coding(disks) if text == "auto" else ErasureCoded(int(match[1]), int(match[2]))
+        )
         if reason := unsupported_coding_reason(scheme, disks):
             raise Refused("InvalidArgument", reason)
         assert scheme is not None, "if the disks support any erasure coding, `auto` finds a scheme"
@@ -238,7 +240,7 @@ class Buckets:
         _check_bucket_name_possible(name)
         return await read(self._meta, GetBucket(name=name), call)
 
-    async def find_current(self, name: str, call: Call) -> BucketFound:
+    async def find_current_bucket_by_name(self, name: str, call: Call) -> BucketFound:
         """Return the bucket that currently has this name, even if the call was authorized for an earlier bucket of that
         name. Raises Refused (NoSuchBucket)."""
         _check_bucket_name_possible(name)
@@ -325,7 +327,7 @@ class Buckets:
         check_cache_control(command.cache_control or "")
         await commit(self._meta, command, call, call.idempotency_key("SetCaching", command.bucket, "", command))
 
-    async def set_lock(self, name: str, lock: BucketLock, call: Call) -> None:
+    async def set_object_lock(self, name: str, lock: BucketLock, call: Call) -> None:
         """Enable object lock, and replace the default retention.
 
         Raises Refused (NoSuchBucket, InvalidBucketState, InvalidRetentionPeriod, LevelTooLow).
@@ -358,19 +360,19 @@ class Buckets:
         if name != DEFAULT_KEY and (await read(self._meta, GetNamedKey(name), call)).key is None:
             raise no_such_key(name)
 
-    async def has_lock(self, name: str, call: Call) -> bool:
+    async def has_object_lock(self, name: str, call: Call) -> bool:
         """Return whether a bucket has object lock enabled.
 
         Object lock can never be disabled, so the cached row is only read again if it shows no lock.
         """
         if (await self.find_for_write(name, call)).lock is not None:
             return True
-        self.invalidate(name)
+        self.invalidate_cached_bucket(name)
         return (await self.find_for_write(name, call)).lock is not None
 
-    async def require_lock(self, name: str, call: Call) -> None:
+    async def require_object_lock(self, name: str, call: Call) -> None:
         """Check that a bucket has object lock enabled. Raises Refused (NoSuchBucket, NoObjectLock) otherwise."""
-        if not await self.has_lock(name, call):
+        if not await self.has_object_lock(name, call):
             raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
 
     async def feature_level(self, call: Call) -> int:
@@ -438,20 +440,20 @@ class Buckets:
             bucket = call.written[name] = (await self.find(name, call)).bucket
         finally:
             self._being_read.discard(name)
-        self.cache_row(bucket, began)
+        self.cache_bucket_row(bucket, began)
         return bucket
 
-    def cache_row(self, bucket: Bucket, began: float) -> None:
+    def cache_bucket_row(self, bucket: Bucket, began: float) -> None:
         """Cache a bucket row. `began` is the time at which the read of the row was sent."""
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
         self._cache[bucket.name] = (began + CACHE_S, bucket)
 
-    def invalidate(self, name: str) -> None:
+    def invalidate_cached_bucket(self, name: str) -> None:
         """Remove a bucket's row from the cache, because it may be stale."""
         self._cache.pop(name, None)
 
-    def invalidate_all(self) -> None:
+    def clear_bucket_cache(self) -> None:
         """Empty the cache of bucket rows."""
         self._cache.clear()
 

@@ -29,13 +29,13 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
         found = await call.read(meta, query)
     except Refused as error:
         await call.confirm_authorization()  # only an authorized caller may find out that a bucket or object is missing
-        _hide_owners_usage(error, call)
+        _hide_bucket_owner_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
         call.authorization.record_version(ObjectName(query.bucket, query.key, query.which), found.version)
     await call.confirm_authorization()
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
-        call.check_same_bucket(bucket)
+        call.check_bucket_not_recreated(bucket)
     return found
 
 
@@ -47,7 +47,7 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
     """
     while (done := await maybe_commit(meta, command, call, key, call.authorization.objects)) is None:
         rows, owners = dict(call.rows), dict(call.owners)
-        call.authorization.forget_objects()
+        call.authorization.forget_object_versions()
         await call.authorization.reauthorize(call)
         for name, old in rows.items():
             if call.rows[name].owner != old.owner:
@@ -76,10 +76,10 @@ async def maybe_commit[R](
             access_revision=authorization.revision,
             objects=objects,
             access_subjects=tuple(authorization.subjects),
-            origin=call.feed_origin(),
+            origin=call.sender_for_change_feed(),
         )
     except Refused as error:
-        _hide_owners_usage(error, call)
+        _hide_bucket_owner_usage(error, call)
         raise
     except Unavailable as error:
         if error.code != "AccessChanged":
@@ -93,7 +93,7 @@ async def maybe_commit[R](
     return done
 
 
-def _hide_owners_usage(error: Refused, call: Call) -> None:
+def _hide_bucket_owner_usage(error: Refused, call: Call) -> None:
     """Replace a QuotaExceeded error with one that has no figures, if the figures would reveal the owner's total usage
     to another account."""
     if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNER_QUOTA_MESSAGE_PREFIX):
@@ -139,7 +139,7 @@ class Commits:
         """
         return await maybe_commit(self._meta, command, call, key)
 
-    async def commit_stored[R](
+    async def commit_with_stored_chunks[R](
         self, stored: StoredBody, build: Callable[[], Command[R]], call: Call, key: bytes | None
     ) -> R:
         """Commit a command that references stored chunks. After Unavailable (PutAgain), renew the chunks and rebuild
@@ -154,7 +154,7 @@ class Commits:
             except Unavailable as error:
                 if error.code != "PutAgain" or self.is_past_deadline(call):
                     raise
-                await stored.renew_after_refusal()
+                await stored.renew_chunks_after_refused_commit()
             else:
                 stored.mark_committed()
                 return done

@@ -108,7 +108,7 @@ class Copies(ObjectReads):
                 source_key=source.key,
                 bucket=target[0],
                 key=target[1],
-                owner=call.object_owner_in(target[0]),
+                owner=call.new_object_owner_in_bucket(target[0]),
                 source_condition=source_condition,
                 condition=condition,
                 replace=requested if version is None else _replaced_metadata(version, requested, own),
@@ -128,8 +128,10 @@ class Copies(ObjectReads):
                     )
                     named = None if source.version is None else selector_version_id(source.version)
                     return replace(written, source_version_id=named)
-                shares = is_durable and may_share_chunks(origin.found.version, source_key, choice, algorithm)
-                copy = self._copy_by_reference if shares else self._copy_bytes
+                shares = is_durable and copy_may_share_source_chunks(
+                    origin.found.version, source_key, choice, algorithm
+                )
+                copy = self._copy_sharing_chunks if shares else self._copy_bytes
                 written = await copy(origin, command, choice, algorithm, renewed, commit_key)
             except Unavailable as error:
                 if error.code == "SourceChanged" and refused is not None and refused.code not in _LOOKUP_ERRORS:
@@ -172,7 +174,7 @@ class Copies(ObjectReads):
                 raise
             return None, error
 
-    async def _copy_by_reference(
+    async def _copy_sharing_chunks(
         self,
         origin: UnlockedVersion,
         copy: CopyObject,
@@ -188,7 +190,7 @@ class Copies(ObjectReads):
         if choice is not None:
             assert origin.key is not None
             encryption = await self._keys.encryption_for_shared_copy(source, origin.key, choice, target, call)
-            shown = origin.key.public_checksums(checksums) if encryption.checksums else checksums
+            shown = origin.key.checksums_for_metadata_row(checksums) if encryption.checksums else checksums
             copy = msgspec.structs.replace(copy, checksums=shown, encryption=encryption)
         done = await self._commits.commit(copy, self._commits.with_new_deadline(call), commit_key)
         written = WriteResult.from_commit(target, done)
@@ -221,7 +223,7 @@ class Copies(ObjectReads):
         ):
             call = replace(self._commits.with_new_deadline(call), copy=True)
             build = partial(build_put_command, row, copy.key, new, stored, new_key, copy.condition, call)
-            done = await self._commits.commit_stored(stored, build, call, commit_key)
+            done = await self._commits.commit_with_stored_chunks(stored, build, call, commit_key)
         written = WriteResult.from_commit(target, done)
         # If the ETag differs, the result comes from an earlier attempt, whose source may have had different content.
         return replace(written, checksums=stored.checksums) if done.etag == stored.etag else written
@@ -236,7 +238,7 @@ class Copies(ObjectReads):
         version = origin.found.version
         if _has_full_object_checksum(version, algorithm):
             return {algorithm: version.checksums[algorithm]}
-        digests = await self.digest(origin.found, Span(0, version.size), (algorithm,), call)
+        digests = await self.compute_range_digests(origin.found, Span(0, version.size), (algorithm,), call)
         return {algorithm: Checksum(digests.values[algorithm])}
 
 
@@ -244,7 +246,7 @@ _LOOKUP_ERRORS = frozenset({"NoSuchBucket", "NoSuchKey", "NoSuchVersion", "Preco
 """Error codes of the source lookup that the commit also returns, unless the source has changed in between."""
 
 
-def may_share_chunks(
+def copy_may_share_source_chunks(
     source: Version, source_key: bytes | None, choice: EncryptionChoice | None, algorithm: ChecksumAlgorithm | None
 ) -> bool:
     """Return whether a copy may share the chunks of its source.

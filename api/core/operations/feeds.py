@@ -37,7 +37,7 @@ class Feeds:
         self.is_stopping = False
 
     @property
-    def waiting_requests(self) -> int:
+    def waiting_request_count(self) -> int:
         """The number of requests that are waiting for changes."""
         return len(self._waits)
 
@@ -79,7 +79,7 @@ class Feeds:
         while True:
             call.deadline = max(call.deadline, self._clock() + self._read_s)
             found = await read(self._meta, query, call)
-            call.check_same_bucket(bucket)
+            call.check_bucket_not_recreated(bucket)
             if found.changes or self._clock() >= until or self.is_stopping:
                 return found
             query = replace(query, after=found.cursor)

@@ -74,7 +74,7 @@ class Lifecycles:
             self._meta, command, call, call.idempotency_key("SetLifecycle", bucket, "", (command.rules, replaces))
         )
 
-    async def plan(
+    async def dry_run_rules(
         self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call
     ) -> ScanStepResult:
         """Return one page of what the given rules would expire or transition `days` days from now. Changes nothing.
@@ -90,8 +90,8 @@ class Lifecycles:
             {name for rule in configuration.rules for name in rule.transition_classes} - space.classes.keys()
         ):
             raise Refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
-        at_ms = clock.for_expiry.trusted_now_ms + days * self._cache.day_ms
-        locks_late_ms = clock.for_expiry.trusted_now_ms - clock.trusted_now_ms
+        at_ms = clock.expiry_clock.trusted_now_ms + days * self._cache.day_ms
+        locks_late_ms = clock.expiry_clock.trusted_now_ms - clock.trusted_now_ms
         page = ScanStepResult([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
             if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX or page.rows >= PLAN_ROWS_MAX:
@@ -121,17 +121,21 @@ class Lifecycles:
 
     # ---- expiration dates for response headers
 
-    async def expiration_of_found(self, key: str, found: ObjectFound, call: Call) -> ScheduledAction | None:
+    async def expiration_of_found_version(self, key: str, found: ObjectFound, call: Call) -> ScheduledAction | None:
         """Return when a lifecycle rule expires an object version that a request has read. Returns None for a noncurrent
         version, and for a version read through a snapshot alias."""
         version, may_expire = found.version, found.current and not found.alias
         rules = await self._cached_rules(found.bucket.name, found.bucket.lifecycle, call) if may_expire else None
-        return None if rules is None else rules.current_expiration(key, version.created_ms, version.size, version.tags)
+        return (
+            None
+            if rules is None
+            else rules.current_version_expiration(key, version.created_ms, version.size, version.tags)
+        )
 
-    async def expiration_of_written(self, new: WriteResult, call: Call) -> ScheduledAction | None:
+    async def expiration_of_written_version(self, new: WriteResult, call: Call) -> ScheduledAction | None:
         """Return when a newly written version expires, or None if no rule expires it."""
         rules = await self._cached_rules(new.bucket, new.lifecycle, call)
-        return None if rules is None else rules.current_expiration(new.key, new.created_ms, new.size, new.tags)
+        return None if rules is None else rules.current_version_expiration(new.key, new.created_ms, new.size, new.tags)
 
     async def expiration_of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> ScheduledAction | None:
         """Return when a lifecycle rule aborts an upload, or None if no rule does."""

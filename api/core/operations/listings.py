@@ -74,7 +74,7 @@ class Listing:
         query = ListObjects(bucket, prefix, delimiter, after, limit, with_attributes)
         found = await self._read_full_page(query, call)
         if with_attributes:
-            _require_attributes(found.objects)
+            _require_object_attributes(found.objects)
         return found
 
     async def list_versions(
@@ -107,7 +107,7 @@ class Listing:
         )
         found = await self._read_full_page(query, call)
         if with_attributes:
-            _require_attributes(found.versions)
+            _require_object_attributes(found.versions)
         return found
 
     async def find_unreadable_objects(
@@ -115,7 +115,7 @@ class Listing:
     ) -> tuple[ObjectsFound, set[int]]:
         """Check which objects of a page are readable. Return the part of the page that was checked in time, and the
         revisions of its unreadable objects."""
-        objects, unreadable = await self._find_unreadable(bucket, page.objects, call)
+        objects, unreadable = await self._find_unreadable_entries(bucket, page.objects, call)
         if len(objects) < len(page.objects):
             last = objects[-1].key
             page = ObjectsFound(objects, tuple(one for one in page.prefixes if one < last), last, page.bucket)
@@ -126,14 +126,14 @@ class Listing:
     ) -> tuple[VersionsFound, set[int]]:
         """Check which versions of a page are readable. Return the part of the page that was checked in time, and the
         revisions of its unreadable versions."""
-        versions, unreadable = await self._find_unreadable(bucket, page.versions, call)
+        versions, unreadable = await self._find_unreadable_entries(bucket, page.versions, call)
         if len(versions) < len(page.versions):
             last = versions[-1]
             prefixes = tuple(one for one in page.prefixes if one < last.key)
             page = VersionsFound(page.bucket, versions, prefixes, (last.key, last.revision))
         return page, unreadable
 
-    async def _find_unreadable[E: ListedObject | ListedVersion](
+    async def _find_unreadable_entries[E: ListedObject | ListedVersion](
         self, bucket: str, entries: tuple[E, ...], call: Call
     ) -> tuple[tuple[E, ...], set[int]]:
         """Return the entries whose readability was checked in time, and the revisions of the unreadable entries.
@@ -147,7 +147,7 @@ class Listing:
             which = VersionSelector(None if one.null else one.revision) if isinstance(one, ListedVersion) else None
             return ObjectName(bucket, one.key, which) if readability.may_have_chunks(one.size, one.etag) else None
 
-        verdicts = await readability.check_unreadable([*map(object_to_check, entries)], call.deadline)
+        verdicts = await readability.check_which_objects_unreadable([*map(object_to_check, entries)], call.deadline)
         return entries[: len(verdicts)], {one.revision for one in compress(entries, verdicts)}
 
     async def list_uploads(
@@ -180,6 +180,6 @@ class Listing:
         return first
 
 
-def _require_attributes(entries: Sequence[ListedObject | ListedVersion]) -> None:
+def _require_object_attributes(entries: Sequence[ListedObject | ListedVersion]) -> None:
     if any(one.attributes is None for one in entries):  # the leader runs an older release
         raise level_too_low_error(4, "A listing with metadata")

@@ -59,7 +59,7 @@ def check_checksum_type(requested: tuple[ChecksumAlgorithm, ChecksumType] | None
         )
 
 
-def part_algorithms(upload: Upload, requested: Sequence[ChecksumAlgorithm]) -> tuple[ChecksumAlgorithm, ...]:
+def part_checksum_algorithms(upload: Upload, requested: Sequence[ChecksumAlgorithm]) -> tuple[ChecksumAlgorithm, ...]:
     """Return the checksum algorithms to store with a part, with the requested algorithm first.
 
     Raises Refused (InvalidRequest) if the request uses a different algorithm than the upload was created with.

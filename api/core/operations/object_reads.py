@@ -14,11 +14,11 @@ from api.core.data.reader import Reader
 from api.core.data.segments import object_gone_error
 from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey, has_hidden_checksums
-from api.core.encryption.decryption import decrypt_part_head, inline_content
+from api.core.encryption.decryption import decrypt_part_head, inline_body_plaintext
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import read
 from api.core.operations.values import ObjectToCopy, UnlockedVersion
-from api.runtime.http.conditions import deciding_header, evaluate_read_conditions, precondition_failed
+from api.runtime.http.conditions import deciding_condition_header, evaluate_read_conditions, precondition_failed
 from api.runtime.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.runtime.http.messages import Buffer, Stream
 from api.runtime.http.ranges import Span
@@ -45,7 +45,7 @@ from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 _RELOOKUP_TIMEOUT_S = 5.0
 """The timeout for looking up a version again during a download. After a timeout, the download retries the lookup."""
 
-type NeededParts = Literal["content", "bytes", "checksums", "headers"]
+type NeededVersionData = Literal["content", "bytes", "checksums", "headers"]
 """What a response needs of an object version. The value "content" means both its bytes and its checksums."""
 
 
@@ -99,7 +99,7 @@ class ObjectReads:
         return found
 
     async def decrypt_object_key(
-        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: NeededParts = "content"
+        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: NeededVersionData = "content"
     ) -> UnlockedVersion:
         """Decrypt the object key of a version, unless the response does not need it. An SSE-C key from the client is
         always verified.
@@ -116,7 +116,7 @@ class ObjectReads:
             return UnlockedVersion(found, None, shown)
         object_key = await self._keys.unwrap_version_key(version, (found.bucket.name, key), customer_key, call)
         if object_key is not None and opens_checksums:
-            found = replace(found, version=replace(version, checksums=object_key.open_checksums(version)))
+            found = replace(found, version=replace(version, checksums=object_key.decrypt_checksums(version)))
         return UnlockedVersion(found, object_key, shown)
 
     def reported_encryption(self, version: Version) -> EncryptionChoice | None:
@@ -135,11 +135,11 @@ class ObjectReads:
                 raise
             return UnlockedVersion(found, None, self._keys.reported_encryption(found.version.encryption))
 
-    async def is_unreadable(self, found: ObjectFound, key: str, call: Call) -> bool:
+    async def is_version_unreadable(self, found: ObjectFound, key: str, call: Call) -> bool:
         """Return whether the disks are currently unable to serve this version of `key`."""
         which = VersionSelector(None if found.version.null else found.version.revision)
         name = ObjectName(found.alias or found.bucket.name, key, which)
-        return any(await self._reader.readability.check_unreadable([name], call.deadline))
+        return any(await self._reader.readability.check_which_objects_unreadable([name], call.deadline))
 
     def open_content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
         """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that
@@ -149,7 +149,7 @@ class ObjectReads:
         """
         body = found.version.body
         if isinstance(body, Inline):
-            return inline_content(found.version, body, key)[span.start : span.stop]
+            return inline_body_plaintext(found.version, body, key)[span.start : span.stop]
         if span.start == span.stop:
             return b""
 
@@ -168,12 +168,14 @@ class ObjectReads:
         Raises Unavailable (ObjectGone) if the version was deleted, and the errors of `decrypt_object_key`.
         """
         call = replace(call, deadline=trio.current_time() + _RELOOKUP_TIMEOUT_S)
-        now = await self._find_again(found, call, offset=offset)
+        now = await self._find_version_again(found, call, offset=offset)
         if now is None:
             raise object_gone_error()
         return now, key or await self._keys.unwrap_version_key(now.version, (now.bucket.name, now.key), None, call)
 
-    async def _find_again(self, found: ObjectFound, call: Call, *, offset: int | None = None) -> ObjectFound | None:
+    async def _find_version_again(
+        self, found: ObjectFound, call: Call, *, offset: int | None = None
+    ) -> ObjectFound | None:
         """Look up the object version `found` in the metadata again, or return None if it is gone. The request's earlier
         authorization for the version is not repeated."""
         which = VersionSelector(None if found.version.null else found.version.revision)
@@ -205,7 +207,7 @@ class ObjectReads:
                 if error.code != "NoSuchUpload":
                     raise
                 # The steward may have rewritten the object, which moves its parts to new rows.
-                now = await self._find_again(found, call)
+                now = await self._find_version_again(found, call)
                 if now is None or not isinstance(now.version.body, AssembledBody) or now.version.body == body:
                     raise Refused("NoSuchKey", "the object was deleted while its parts were being read") from error
                 body = now.version.body
@@ -228,11 +230,11 @@ class ObjectReads:
             found = await self.find(source.bucket, source.key, call, with_holders=with_holders, version=source.version)
         verdict = evaluate_read_conditions(condition, found.version.etag, found.version.created_ms)
         if verdict != "go":
-            raise precondition_failed(source.key, deciding_header(condition, verdict), of_source=True)
+            raise precondition_failed(source.key, deciding_condition_header(condition, verdict), of_source=True)
         check_not_archived(found, source.key)
         return found
 
-    async def digest(
+    async def compute_range_digests(
         self,
         found: ObjectFound,
         span: Span,

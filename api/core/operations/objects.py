@@ -14,7 +14,7 @@ import msgspec
 from api.core.access.call import Call
 from api.core.data.writer import StoredBody
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
-from api.core.kms.object_keys import NewKey
+from api.core.kms.object_keys import NewObjectKey
 from api.core.operations.copies import Copies
 from api.core.operations.put_command import build_put_command, store_object_body
 from api.core.operations.quotas import check_quota
@@ -114,7 +114,7 @@ class Objects(Copies):
         key: str,
         new: NewObject,
         stored: StoredBody,
-        new_key: NewKey | None,
+        new_key: NewObjectKey | None,
         condition: Condition,
         call: Call,
     ) -> ObjectDone:
@@ -126,26 +126,26 @@ class Objects(Copies):
             build = partial(build_put_command, row, key, new, stored, new_key, condition, call)
             commit_key = call.idempotency_key("PutObject", row.name, key, (row.bucket_id, *content))
             try:
-                done = await self._commits.commit_stored(stored, build, call, commit_key)
+                done = await self._commits.commit_with_stored_chunks(stored, build, call, commit_key)
             except Refused as error:
                 if error.code != "NoSuchBucket":
                     raise
-                self._buckets.invalidate(row.name)
-                fresh = await self._find_compatible_bucket(row, call)
+                self._buckets.invalidate_cached_bucket(row.name)
+                fresh = await self._find_compatible_recreated_bucket(row, call)
                 if fresh.bucket_id == row.bucket_id:
                     raise
                 row = fresh
             else:
                 return done
 
-    async def _find_compatible_bucket(self, row: Bucket, call: Call) -> Bucket:
+    async def _find_compatible_recreated_bucket(self, row: Bucket, call: Call) -> Bucket:
         """Return the bucket that currently has the name of `row`, after the bucket may have been recreated during an
         upload.
 
         Raises Unavailable (BucketReplaced) if its space, scheme, owner or encryption differs, because the stored body
         then does not suit it.
         """
-        fresh = (await self._buckets.find_current(row.name, call)).bucket
+        fresh = (await self._buckets.find_current_bucket_by_name(row.name, call)).bucket
         if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
             raise Unavailable(
                 "BucketReplaced", f"the bucket {row.name!r} was deleted and recreated during the upload; try again"
@@ -173,7 +173,7 @@ class Objects(Copies):
         """
         # A bucket without object lock needs no bypass, and the cluster's feature level may be too low to support the
         # flag.
-        bypass = bypass and await self._buckets.has_lock(bucket, call)
+        bypass = bypass and await self._buckets.has_object_lock(bucket, call)
         content = (condition, normalize_for_idempotency_key(version), *[bypass] * bypass)
         done = await self._commits.commit(
             DeleteObject(bucket, key, condition, version, call.principal.name, bypass, call.replica, call.original),
@@ -245,7 +245,7 @@ class Objects(Copies):
 
         Raises Refused (NoObjectLock, ObjectLocked), and the errors of `set_tags`.
         """
-        await self._buckets.require_lock(name.bucket, call)
+        await self._buckets.require_object_lock(name.bucket, call)
         command = SetRetention(name.bucket, name.key, retention, name.which, bypass, _sender_version(call))
         return await self._commit_version_change(
             command, call, call.idempotency_key("SetRetention", name.bucket, name.key, _idempotency_fields(command))
@@ -254,7 +254,7 @@ class Objects(Copies):
     async def set_legal_hold(self, name: ObjectName, hold: bool, call: Call) -> str | None:
         """Set or remove the legal hold of a version, and return the version id. Raises Refused (NoObjectLock), and the
         errors of `set_tags`."""
-        await self._buckets.require_lock(name.bucket, call)
+        await self._buckets.require_object_lock(name.bucket, call)
         command = SetLegalHold(name.bucket, name.key, hold, name.which, _sender_version(call))
         return await self._commit_version_change(
             command, call, call.idempotency_key("SetLegalHold", name.bucket, name.key, _idempotency_fields(command))

@@ -7,7 +7,7 @@ from contextlib import AbstractAsyncContextManager
 from api.core.access.call import Call
 from api.core.data.receiver import Packet
 from api.core.data.writer import StoredBody, Writer
-from api.core.kms.object_keys import NewKey
+from api.core.kms.object_keys import NewObjectKey
 from api.core.operations.values import NewObject
 from api.runtime.http.digests import ExpectedDigests
 from metaraft.protocol.commands.objects import Condition, PutObject
@@ -21,7 +21,7 @@ async def store_object_body(
     expected: ExpectedDigests,
     row: Bucket,
     new: NewObject,
-    new_key: NewKey | None,
+    new_key: NewObjectKey | None,
     call: Call,
 ) -> AbstractAsyncContextManager[StoredBody]:
     """Return a context manager that stores a body with the encryption key and the storage class of a new object
@@ -34,7 +34,13 @@ async def store_object_body(
 
 
 def build_put_command(
-    row: Bucket, key: str, new: NewObject, stored: StoredBody, new_key: NewKey | None, condition: Condition, call: Call
+    row: Bucket,
+    key: str,
+    new: NewObject,
+    stored: StoredBody,
+    new_key: NewObjectKey | None,
+    condition: Condition,
+    call: Call,
 ) -> PutObject:
     """Build the command that makes a stored body the current version of a key."""
     description = new.description
@@ -49,8 +55,8 @@ def build_put_command(
         chunks=stored.chunks(),
         headers=description.headers,
         user_metadata=description.user_metadata,
-        checksums=stored.checksums if new_key is None else new_key.key.public_checksums(stored.checksums),
-        owner=call.object_owner_in(row.name),
+        checksums=stored.checksums if new_key is None else new_key.key.checksums_for_metadata_row(stored.checksums),
+        owner=call.new_object_owner_in_bucket(row.name),
         condition=condition,
         tags=description.tags,
         acl=new.acl,

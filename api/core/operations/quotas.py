@@ -25,11 +25,11 @@ class Quotas:
 
     async def set(self, change: SetQuota | SetRateLimits, call: Call) -> None:
         """Set a quota or rate limits. Raises Refused (AccessDenied, LevelTooLow), and the errors of the command."""
-        require_operator(call)
+        require_quota_administrator(call)
         await commit(self._meta, change, call, call.idempotency_key("SetQuota", "", change.name, change))
-        self._buckets.invalidate_all()
+        self._buckets.clear_bucket_cache()
 
-    async def for_bucket(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
+    async def quotas_for_bucket(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
         """Return the quotas that apply to a bucket, each with the bytes of unfinished uploads that count against it.
 
         Callers from other accounts do not see the quota of the bucket's owner.
@@ -38,7 +38,7 @@ class Quotas:
         pairs = zip(found.quotas, found.upload_bytes, strict=True)
         return {quota: size for quota, size in pairs if quota.kind == "bucket" or bucket.name not in call.guest_in}
 
-    async def rates_of_user(self, name: str, call: Call) -> Rates | None:
+    async def rate_limits_of_user(self, name: str, call: Call) -> Rates | None:
         """Return the rate limits of a user. Raises Refused (NoSuchUser)."""
         with suppress_refused("NoSuchEntity"):
             if user := (await read(self._meta, GetEntity(Entity("user", "", name)), call)).user:
@@ -50,7 +50,7 @@ class Quotas:
         return await all_quotas(MetaCalls(self._meta, until=deadline))
 
 
-def require_operator(call: Call) -> None:
+def require_quota_administrator(call: Call) -> None:
     """Check that the caller may change quotas. Raises Refused (AccessDenied) otherwise."""
     if not call.is_operator:
         raise Refused(

@@ -18,7 +18,7 @@ from api.core.access.call import Call
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import commit, read
 from api.core.operations.replication.configuration import Configuration, decode, encode
-from api.core.operations.replication.states import LinkState, link_states
+from api.core.operations.replication.states import LinkState, replication_link_states
 from cluster.errors import Refused
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -70,13 +70,13 @@ class Replications:
 
     async def get(self, bucket: str, call: Call) -> Replication | None:
         """Return the replication setup of a bucket, or None if it has no rules. Raises Refused (NoSuchBucket)."""
-        found = await self._read_links(bucket, call)
+        found = await self._read_replication_progress(bucket, call)
         if (rules := found.rules) is None:
             return None
         return Replication(
             decode(rules),
             _rules_etag(rules),
-            link_states(found),
+            replication_link_states(found),
             any(route.kms for route in rules.routes),
             found.paused,
         )
@@ -84,7 +84,7 @@ class Replications:
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, BacklogEntry]]:
         """Return a sample of the versions whose last replication attempt failed, each with its target."""
         failures = []
-        for link, _ in (await self._read_links(bucket, call)).links:
+        for link, _ in (await self._read_replication_progress(bucket, call)).links:
             page = await read(self._meta, ListBacklog(link.link_id, epoch=0), call)
             failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
         return failures
@@ -96,7 +96,7 @@ class Replications:
         Only an operator gets the keys that exist only at the target, because they may belong to another account.
         """
         differences = []
-        for link, _ in (await self._read_links(bucket, call)).links:
+        for link, _ in (await self._read_replication_progress(bucket, call)).links:
             if link.verification is not None:
                 found = await read(self._meta, ListDifferences(link.link_id), call)
                 differences += [
@@ -132,7 +132,7 @@ class Replications:
         if not is_operator and _rules_etag(rules) == _rules_etag(current):
             return []
         if not is_operator and new is not None:
-            rules = _encode_user_rules(new, found)
+            rules = _encode_non_operator_rules(new, found)
         if replaces not in (None, _rules_etag(current)) and rules != current:
             raise Refused(
                 "RulesChanged", "another request has changed the replication rules of the bucket in the meantime"
@@ -141,14 +141,16 @@ class Replications:
             return []
         if rules is not None:
             _check_rescan_keeps_replicas(rules, found)
-            await self._check_targets(bucket, set(rules.targets).difference(current.targets if current else ()), call)
+            await self._check_caller_may_use_targets(
+                bucket, set(rules.targets).difference(current.targets if current else ()), call
+            )
         document = None if replaces is None else b"" if current is None else current.document
-        warnings = [] if rules is None else await self._test_targets(bucket, rules, current, call)
+        warnings = [] if rules is None else await self._test_targets_of_new_rules(bucket, rules, current, call)
         key = call.idempotency_key("SetReplication", bucket, "", (rules, replaces))
         await commit(self._meta, SetReplication(bucket, rules, document), call, key)
         return warnings
 
-    async def _test_targets(
+    async def _test_targets_of_new_rules(
         self, bucket: str, rules: ReplicationRuleSet, current: ReplicationRuleSet | None, call: Call
     ) -> list[str]:
         """Test the targets of new rules, and return warnings.
@@ -165,14 +167,14 @@ class Replications:
         call.extend_deadline(began)
         return warnings
 
-    async def _read_links(self, bucket: str, call: Call) -> LinksFound:
+    async def _read_replication_progress(self, bucket: str, call: Call) -> LinksFound:
         # Check first that the bucket has replication rules, because members of older releases lack the query
         # GetReplication.
         if not (await self._buckets.find(bucket, call)).bucket.replication:
             return LinksFound(())
         return await read(self._meta, GetReplication(bucket), call)
 
-    async def _check_targets(self, bucket: str, names: set[str], call: Call) -> None:
+    async def _check_caller_may_use_targets(self, bucket: str, names: set[str], call: Call) -> None:
         """Check that the targets exist and that the caller may use them. The error does not reveal to an account
         whether a target exists."""
         accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
@@ -185,14 +187,16 @@ class Replications:
             raise Refused("NoSuchTarget", f"{message}; an operator defines one with `trilith target add`")
 
 
-def _encode_user_rules(new: Configuration, found: LinksFound) -> ReplicationRuleSet:
+def _encode_non_operator_rules(new: Configuration, found: LinksFound) -> ReplicationRuleSet:
     """Encode the rules that a user other than an operator sets, without SSE-KMS replication to targets whose routes
     change.
 
     Raises Refused (AccessDenied) if such a rule explicitly enables SSE-KMS replication.
     """
     rules, current = encode(new), found.rules
-    approved = {name for name in rules.targets if current and current.routes_to(name) == rules.routes_to(name)}
+    approved = {
+        name for name in rules.targets if current and current.rules_for_target(name) == rules.rules_for_target(name)
+    }
     if any(
         rule.enables_kms_objects and (rule.target not in approved or rule.status != "Enabled") for rule in new.rules
     ):
@@ -218,8 +222,8 @@ def _check_rescan_keeps_replicas(rules: ReplicationRuleSet, found: LinksFound) -
     ):
         return
     for name in found.rules.targets:
-        routes = rules.routes_to(name)
-        if routes != found.rules.routes_to(name) and any(route.existing and route.markers for route in routes):
+        routes = rules.rules_for_target(name)
+        if routes != found.rules.rules_for_target(name) and any(route.existing and route.markers for route in routes):
             message = (
                 f"this change would delete the replicas at the target {name!r} of objects that lifecycle rules have "
                 "expired"

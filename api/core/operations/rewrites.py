@@ -85,7 +85,7 @@ class Rewrites:
                 await self._authorize_snapshot_rewrite(bucket, call)
         await self._buckets.set_compression(name, compression, call)
 
-    async def authorize_key_change(self, name: str, call: Call) -> None:
+    async def authorize_encryption_key_change(self, name: str, call: Call) -> None:
         """Check that the caller may change the encryption key of an existing version, which also affects the bucket's
         snapshots and history.
 
@@ -102,7 +102,7 @@ class Rewrites:
         bucket = (await self._buckets.find(name, call)).bucket
         if not bucket.encrypts_existing:
             await self._authorize_snapshot_rewrite(bucket, call)
-        await self._authorize_bucket_key(bucket, call)
+        await self._authorize_bucket_encryption_key(bucket, call)
         await commit(self._meta, EncryptExisting(name), call, call.idempotency_key("EncryptExisting", name, "", None))
 
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
@@ -116,7 +116,7 @@ class Rewrites:
         if bucket.encrypts_existing and bucket.encryption != encryption:
             if encryption is not None and encryption.mode is not None:
                 await self._authorize_snapshot_rewrite(bucket, call)
-            await self._authorize_bucket_key(replace(bucket, encryption=encryption), call)
+            await self._authorize_bucket_encryption_key(replace(bucket, encryption=encryption), call)
         await self._buckets.set_encryption(name, encryption, call)
 
     async def _authorize_snapshot_rewrite(self, bucket: Bucket, call: Call) -> None:
@@ -137,7 +137,7 @@ class Rewrites:
                 error.code, f"{reason}, so it needs the permission {MANAGE_SNAPSHOTS}", detail=error.detail
             ) from None
 
-    async def _authorize_bucket_key(self, bucket: Bucket, call: Call) -> None:
+    async def _authorize_bucket_encryption_key(self, bucket: Bucket, call: Call) -> None:
         if (choice := resolve_encryption(None, bucket)) is not None:
             await self._keys.create_key(choice, (bucket.name, "*"), call)
 

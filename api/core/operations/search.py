@@ -38,7 +38,7 @@ _TAGS, _HEADERS = "s3:GetObjectTagging", "s3:GetObject"
 _VERSION_ACTIONS = {_TAGS: "s3:GetObjectVersionTagging", _HEADERS: "s3:GetObjectVersion"}
 
 
-class Matches(NamedTuple):
+class SearchResultPage(NamedTuple):
     """One page of search results. `denied` counts the objects that were left out, matching or not, because the caller
     may not read their tags or metadata."""
 
@@ -54,7 +54,9 @@ class ReadableAttributes(NamedTuple):
     headers: bool
 
 
-async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, call: Call, context: Context) -> Matches:
+async def search(
+    meta: Metadata, authorizer: Authorizer, query: FindObjects, call: Call, context: Context
+) -> SearchResultPage:
     """Return one page of search results. The caller must already be authorized to list the prefix.
 
     Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
@@ -70,15 +72,17 @@ async def search(meta: Metadata, authorizer: Authorizer, query: FindObjects, cal
     if await may_read_all():
         found = await _run_search(meta, query, call)
         if await may_read_all():  # check the permission again, because the search may have revealed newer access rules
-            return Matches(found.objects, 0, found.next_after)
+            return SearchResultPage(found.objects, 0, found.next_after)
     public, limit = replace(wanted, tags={}, metadata={}), min(query.limit, INDIVIDUALLY_AUTHORIZED_MAX)
     found = await _run_search(meta, replace(query, filter=public, limit=limit, with_attributes=True), call)
     allowed: Sequence[ListedObject] = found.objects
     for action in actions:
-        allowed = [*compress(allowed, await _authorize_each(authorizer, action, query.bucket, allowed, call, context))]
-    accepts = FilterMatcher(wanted).accepts_attributes
-    matches = [one for one in allowed if accepts(_attributes(one).tags, _attributes(one).user_metadata)]
-    return Matches(matches, len(found.objects) - len(allowed), found.next_after)
+        allowed = [
+            *compress(allowed, await _authorize_each_entry(authorizer, action, query.bucket, allowed, call, context))
+        ]
+    accepts = FilterMatcher(wanted).accepts_tags_and_metadata
+    matches = [one for one in allowed if accepts(_entry_attributes(one).tags, _entry_attributes(one).user_metadata)]
+    return SearchResultPage(matches, len(found.objects) - len(allowed), found.next_after)
 
 
 async def readable_attributes(
@@ -87,12 +91,12 @@ async def readable_attributes(
     """Return for each listing entry whether the caller may read its tags and its headers. The call must have just read
     the listing `with_attributes`."""
     verdicts = [
-        await _authorize_each(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)
+        await _authorize_each_entry(authorizer, action, bucket, entries, call, context) for action in (_TAGS, _HEADERS)
     ]
     return [*map(ReadableAttributes, *verdicts)]
 
 
-async def _authorize_each(
+async def _authorize_each_entry(
     authorizer: Authorizer, action: str, bucket: str, entries: Sequence[Entry], call: Call, context: Context
 ) -> list[bool]:
     def check(one: Entry) -> Check:
@@ -102,10 +106,12 @@ async def _authorize_each(
             _VERSION_ACTIONS[action], bucket, one.key, context, VersionSelector.from_version_id(version_id_of(one))
         )
 
-    return await authorizer.allows_for_versions(bucket, [(check(one), _attributes(one)) for one in entries], call)
+    return await authorizer.check_access_to_listed_versions(
+        bucket, [(check(one), _entry_attributes(one)) for one in entries], call
+    )
 
 
-def _attributes(entry: Entry) -> Version:
+def _entry_attributes(entry: Entry) -> Version:
     assert entry.attributes is not None, "the listing was requested with attributes"
     return entry.attributes
 

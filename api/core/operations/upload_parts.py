@@ -16,7 +16,7 @@ from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.cipher import ObjectKey
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import Commits
-from api.core.operations.multipart_completion import check_part_number, part_algorithms
+from api.core.operations.multipart_completion import check_part_number, part_checksum_algorithms
 from api.core.operations.object_reads import ObjectReads, open_as_stream
 from api.core.operations.quotas import check_quota
 from api.core.operations.upload_reads import UploadReads
@@ -32,7 +32,7 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.objects import ObjectFound
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 
 
 class _TargetUpload(NamedTuple):
@@ -89,7 +89,7 @@ class UploadParts:
         """
         check_part_number(number)
         target = await self._open_upload(bucket, key, upload_id, encryption, call)
-        algorithms = part_algorithms(target.upload, expected.algorithms)
+        algorithms = part_checksum_algorithms(target.upload, expected.algorithms)
         await check_quota(self._meta, target.bucket, key, size, call, (upload_id, number))
         return await self._store_part(target, number, body, size, replace(expected, algorithms=algorithms), call)
 
@@ -122,7 +122,7 @@ class UploadParts:
             inline=False,
             key=target.key,
             number=number,
-            scheme=storage_goal(row, upload).scheme,
+            scheme=target_storage_format(row, upload).scheme,
         ) as stored:
 
             def command() -> PutPart:
@@ -139,7 +139,9 @@ class UploadParts:
 
             content = (upload.upload_id, number, self._keys.idempotency_digest(stored.digests.blake3, target.key))
             commit_key = call.idempotency_key("PutPart", row.name, upload.key, content)
-            done = await self._commits.commit_stored(stored, command, self._commits.with_new_deadline(call), commit_key)
+            done = await self._commits.commit_with_stored_chunks(
+                stored, command, self._commits.with_new_deadline(call), commit_key
+            )
             return PartStored(
                 done.etag, stored.size, done.created_ms, stored.checksums, None, target.reported_encryption
             )
@@ -195,13 +197,13 @@ class UploadParts:
         The bytes are written again instead if the range is inline, has too many chunks, has chunks of two schemes, is
         only partly compressed, or would not survive the loss of a zone.
         """
-        algorithms = part_algorithms(target.upload, ())
+        algorithms = part_checksum_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)
         content = self._objects.open_content(found, span, call, key)
         if isinstance(content, bytes) or key is not None or target.key is not None:
             async with open_as_stream(content) as pieces:
                 return await self._store_part(target, number, pieces, span.stop - span.start, expected, call)
-        digests = await self._objects.digest(found, span, algorithms, call)
+        digests = await self._objects.compute_range_digests(found, span, algorithms, call)
         command = CopyPart(
             bucket=target.bucket.name,
             key=target.upload.key,

@@ -14,9 +14,9 @@ import msgspec
 
 from api.core.access.call import Call
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
-from api.core.encryption.cipher import ObjectKey, part_list_tag
+from api.core.encryption.cipher import ObjectKey, part_list_authentication_tag
 from api.core.encryption.decryption import decrypt_part_heads
-from api.core.kms.object_keys import NewKey, ObjectKeys
+from api.core.kms.object_keys import NewObjectKey, ObjectKeys
 from api.core.operations.buckets import Buckets
 from api.core.operations.commits import Commits
 from api.core.operations.multipart_completion import (
@@ -66,7 +66,7 @@ class _AssembledObject(NamedTuple):
             generation=self.generation,
             parts=tuple(part.number for part in self.parts),
             etag=object_etag(self.parts),
-            checksums=self.checksums if self.key is None else self.key.public_checksums(self.checksums),
+            checksums=self.checksums if self.key is None else self.key.checksums_for_metadata_row(self.checksums),
             condition=condition,
             list_tag=b"" if self.encryption is None else self.encryption.list_tag,
             sealed_checksums=b"" if self.encryption is None else self.encryption.checksums,
@@ -110,7 +110,7 @@ class Uploads:
             user_metadata=description.user_metadata,
             tags=description.tags,
             checksum=checksum,
-            owner=call.object_owner_in(bucket),
+            owner=call.new_object_owner_in_bucket(bucket),
             acl=new.acl,
             lock=new.lock,
             storage_class=new.storage_class,
@@ -184,12 +184,12 @@ class Uploads:
                     (bucket, key), done, encryption=self._keys.reported_encryption(assembled.encryption, customer_key)
                 )
                 if assembled.generation == NO_GENERATION:
-                    return await self._describe_earlier_result(
+                    return await self._add_encryption_to_replayed_result(
                         written, VersionSelector(None if done.null else done.revision), customer_key, call
                     )
                 return written if assembled.key is None else replace(written, checksums=assembled.checksums)
 
-    async def build_completion(
+    async def build_completion_command(
         self,
         name: ObjectName,
         upload_id: bytes,
@@ -206,7 +206,7 @@ class Uploads:
         )
         return assembled.build_command(name.bucket, name.key, upload_id, condition, call)
 
-    async def _describe_earlier_result(
+    async def _add_encryption_to_replayed_result(
         self, written: WriteResult, which: VersionSelector, customer_key: bytes | None, call: Call
     ) -> WriteResult:
         """Add the encryption and the decrypted checksums of the stored version to the result of an earlier attempt."""
@@ -273,9 +273,9 @@ class Uploads:
                 "otherwise upload it with a single PUT",
             )
         if encryption is not None and object_key is not None:
-            encryption = NewKey(object_key, encryption).encryption_for_object(sizes, checksums)
+            encryption = NewObjectKey(object_key, encryption).encryption_for_object(sizes, checksums)
         elif encryption is not None:
-            tag = part_list_tag(await self._keys.unwrap_part_list_key(encryption, call), sizes)
+            tag = part_list_authentication_tag(await self._keys.unwrap_part_list_key(encryption, call), sizes)
             encryption = msgspec.structs.replace(encryption, list_tag=tag)
         return _AssembledObject(generation, parts, checksums, encryption, object_key)
 

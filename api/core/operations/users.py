@@ -63,7 +63,7 @@ _TYPICAL_ACTIONS: dict[BucketPermission, str] = {
 
 
 @dataclass(frozen=True, slots=True)
-class NewKey:
+class NewAccessKeyParameters:
     """The parameters of an access key to add.
 
     If `access_key` or `secret_key` is None, it is generated. `permissions`, or the policy document `policy`, restrict
@@ -87,7 +87,7 @@ class NewUser:
     """
 
     name: str
-    key: NewKey = NewKey()
+    key: NewAccessKeyParameters = NewAccessKeyParameters()
     canonical_id: str | None = None
     display_name: str | None = None
     email: str | None = None
@@ -121,7 +121,9 @@ class Users:
             canonical_id=secrets.token_hex(32) if new.canonical_id is None else new.canonical_id,
             display_name=new.name if new.display_name is None else new.display_name,
             email=new.email or "",
-            account=account if new.permissions is None else await self._common_owner(new.permissions.buckets, call),
+            account=account
+            if new.permissions is None
+            else await self._common_owner_of_buckets(new.permissions.buckets, call),
         )
         reason = user_validation_error(user)
         if reason is not None:
@@ -129,7 +131,9 @@ class Users:
         if user.canonical_id == self._root:
             raise Refused("UserExists", f"the canonical id {user.canonical_id!r} belongs to another user")
         key, row = await self._build_access_key(new.key, new.name)
-        commit_key = call.idempotency_key("AddUser", "", new.name, (user, self._idempotency_content(key, row)))
+        commit_key = call.idempotency_key(
+            "AddUser", "", new.name, (user, self._access_key_idempotency_fields(key, row))
+        )
         await commit(self._meta, AddUser(user, row), call, commit_key)
         if document:  # the new user has no permissions until this policy is committed
             rule = SetInlinePolicy(Entity("user", user.account, user.name), POLICY_NAME, document)
@@ -153,9 +157,9 @@ class Users:
                 Refused("NoSuchUser", f"there is no user {name!r}") if error.code == "NoSuchEntity" else error
             ) from None
         assert found.user is not None
-        account = self._root if permissions is None else await self._common_owner(permissions.buckets, call)
+        account = self._root if permissions is None else await self._common_owner_of_buckets(permissions.buckets, call)
         if not found.user.account:
-            await self._move_into_account(found.user, account, call)
+            await self._move_user_into_account(found.user, account, call)
         elif found.user.account != account:
             what = "the root key" if permissions is None else repr(permissions.buckets[0])
             message = (
@@ -177,7 +181,7 @@ class Users:
         ]
         return f"{name} keeps the permissions from {', '.join(others)}" if others else ""
 
-    async def _move_into_account(self, user: User, account: str, call: Call) -> None:
+    async def _move_user_into_account(self, user: User, account: str, call: Call) -> None:
         """Turn a user with a separate account into an IAM user of `account`, without permissions.
 
         Raises Refused (InvalidArgument) if the user's own account has a bucket, because the user would lose that
@@ -204,7 +208,7 @@ class Users:
             await commit(self._meta, command, call)
         self._keyring.clear_cache()
 
-    async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:
+    async def add_key(self, name: str, new: NewAccessKeyParameters, call: Call) -> Credentials:
         """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,
         MalformedPolicy)."""
         _check_user_name_possible(name)
@@ -212,7 +216,7 @@ class Users:
         if new.permissions is not None:
             # Refuse a misspelt bucket name now, not at the access key's first use.
             await self._bucket_owners(new.permissions.buckets, call)
-        commit_key = call.idempotency_key("AddAccessKey", "", name, self._idempotency_content(key, row))
+        commit_key = call.idempotency_key("AddAccessKey", "", name, self._access_key_idempotency_fields(key, row))
         await commit(self._meta, AddAccessKey(row), call, commit_key)
         return key
 
@@ -289,7 +293,7 @@ class Users:
             raise Refused("InvalidArgument", f"the parameter after is {after[:80]!r}, which is not a valid user name")
         return await read(self._meta, ListUsers(after, limit), call)
 
-    async def _common_owner(self, buckets: tuple[str, ...], call: Call) -> str:
+    async def _common_owner_of_buckets(self, buckets: tuple[str, ...], call: Call) -> str:
         """Return the account that owns all these buckets. Raises Refused (InvalidArgument) if they belong to several
         accounts."""
         owners = await self._bucket_owners(buckets, call)
@@ -309,7 +313,7 @@ class Users:
             owners[name] = (await read(self._meta, GetBucket(name), call)).bucket.owner
         return owners
 
-    async def _build_access_key(self, new: NewKey, user: str) -> tuple[Credentials, AccessKey]:
+    async def _build_access_key(self, new: NewAccessKeyParameters, user: str) -> tuple[Credentials, AccessKey]:
         generated = random_credentials()
         key = Credentials(
             generated.access_key if new.access_key is None else new.access_key,
@@ -331,12 +335,12 @@ class Users:
             self._sealer.seal(key.secret_key, key.access_key),
             expires_ms=new.expires_ms,
             description=new.description,
-            policy=await _key_policy(self._meta, new),
+            policy=await _access_key_policy(self._meta, new),
             external=new.external,
         )
         return key, row
 
-    def _idempotency_content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
+    def _access_key_idempotency_fields(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
         """Return the values that identify a new access key in an idempotency key.
 
         They include a fingerprint of the secret, because the encrypted secret differs each time.
@@ -344,7 +348,7 @@ class Users:
         return key.access_key, self._sealer.keyed_hash(key.secret_key), row.expires_ms, row.description, row.policy
 
 
-async def _key_policy(meta: AccessMetadata, new: NewKey) -> str:
+async def _access_key_policy(meta: AccessMetadata, new: NewAccessKeyParameters) -> str:
     """Return the policy document of a new access key, or an empty string if it has none. Raises Refused
     (MalformedPolicy, InvalidArgument)."""
     if new.permissions is not None:

@@ -43,7 +43,7 @@ class Cache:
         """Stop the reader threads, after waiting for the reads in progress."""
         self._sources.threads.shutdown(cancel_futures=True)
 
-    def coverage(self, references: References, span: Span | None = None) -> CacheCoverage:
+    def cached_coverage_of_body(self, references: References, span: Span | None = None) -> CacheCoverage:
         """Return how much of a body, or of a byte range in it, is cached. Only the given references are considered."""
         start, stop = span or (0, references.size)
         at, has_some, lacks_some = references.start, False, False
@@ -57,7 +57,7 @@ class Cache:
                 return "collapsed"
             needed, cached = (
                 block_range_mask(first // BLOCK_BYTES, block_count(last)),
-                self.store.blocks_of(one.chunk_id),
+                self.store.cached_blocks_of_chunk(one.chunk_id),
             )
             has_some |= bool(needed & cached)
             lacks_some |= bool(needed & ~cached)

@@ -135,7 +135,7 @@ class Download:
         until = trio.current_time() + (_RETRY_TIMEOUT_S if self._at > self._start else 0)
         while True:
             try:
-                self._piece = await self._read_piece_renewing_tickets()
+                self._piece = await self._read_piece_with_ticket_renewal()
             except Unavailable as error:
                 if error.code in ("ObjectGone", "EdgeRefused") or trio.current_time() >= until:
                     raise
@@ -143,7 +143,7 @@ class Download:
             else:
                 return self._piece
 
-    async def _read_piece_renewing_tickets(self) -> memoryview:
+    async def _read_piece_with_ticket_renewal(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
             # A refusal means that the edge's ticket for the chunk has expired. ObjectGone may mean that a background
             # rewrite has replaced the object's chunks. In both cases, new chunk references are requested.
@@ -175,10 +175,10 @@ class Download:
             counters.hit_bytes += new
         else:
             counters.miss_bytes += new
-        if self._at < min(self._stop, self._starts[-1]) and not (self._frames and self._frames.has_content):
+        if self._at < min(self._stop, self._starts[-1]) and not (self._frames and self._frames.has_content_to_read):
             following = self._chunk_range_at(self._at)
             if self._needs_disk or not self._known_fingerprints(following):
-                self._next = self._maybe_begin_read(following)
+                self._next = self._start_block_read_in_thread(following)
         return piece
 
     async def _read_stored_bytes(self, chunk_range: _ChunkRange) -> memoryview:
@@ -190,7 +190,7 @@ class Download:
     async def _read_decompressed(self, frames: Frames, content: Span) -> memoryview:
         """Return the next decompressed bytes of a range in the current chunk's content."""
         reader = self._frames = self._frames or FrameReader(frames, *content)
-        while not reader.has_content:
+        while not reader.has_content_to_read:
             reader.feed(await self._read_stored_bytes(self._chunk_range_at(self._at)))
         piece = await reader.read(self._blocks_per_piece() * BLOCK_BYTES)
         if content.start + len(piece) == content.stop:
@@ -221,16 +221,16 @@ class Download:
         reading, self._next = self._next, None
         if not chunk.blocks >> chunk_range.first & 1:
             # Start fetching the blocks that are needed now before any read-ahead.
-            fills.ensure_fill(chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop)
+            fills.find_or_start_block_fetch(chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop)
         self._read_ahead()
         for _ in range(_DISK_READ_ATTEMPTS_MAX):
             if reading is None and await fills.wait_for_block(
                 chunk, chunk_range.ticket, chunk_range.first, chunk_range.stop
             ):
-                if data := self._maybe_read_nowait(chunk_range):
+                if data := self._try_read_from_page_cache(chunk_range):
                     await trio.lowlevel.checkpoint()
                     return data
-                reading = self._maybe_begin_read(chunk_range)
+                reading = self._start_block_read_in_thread(chunk_range)
             if reading is None:
                 break
             read, reading = await _await_future(reading), None
@@ -238,12 +238,12 @@ class Download:
             if damaged := read.damaged & chunk.blocks:
                 _log.warning("cached_blocks_damaged", chunk=chunk.chunk_id.hex(), blocks=damaged.bit_count())
                 self._sources.counters.damaged_blocks += damaged.bit_count()
-                self._sources.store.set_blocks(chunk, chunk.blocks & ~damaged)
+                self._sources.store.set_cached_blocks(chunk, chunk.blocks & ~damaged)
             if read.data:
                 self._sources.fingerprints.add(chunk.chunk_id, chunk.length, chunk_range.first, read.fingerprints)
                 return read.data
         stop = aligned_fetch_end(chunk_range.first, min(chunk_range.stop, chunk_range.first + self._blocks_per_piece()))
-        async with aclosing(fills.fetch(chunk, chunk_range.ticket, chunk_range.first, stop)) as batches:
+        async with aclosing(fills.fetch_verified_blocks(chunk, chunk_range.ticket, chunk_range.first, stop)) as batches:
             return memoryview(b"".join([data async for _, data in batches]))
 
     def _read_ahead(self) -> None:
@@ -256,7 +256,7 @@ class Download:
             self._sources.fills.read_ahead(chunk_range.chunk, chunk_range.ticket, chunk_range.first, stop)
             at += chunk_range.content.stop - chunk_range.content.start
 
-    def _maybe_read_nowait(self, chunk_range: _ChunkRange) -> memoryview | None:
+    def _try_read_from_page_cache(self, chunk_range: _ChunkRange) -> memoryview | None:
         """Return the cached blocks at the start of a range if they are in the page cache and can be verified by their
         fingerprints (fast in-memory checksums), otherwise None."""
         chunk, fingerprints = chunk_range.chunk, self._known_fingerprints(chunk_range)
@@ -269,7 +269,7 @@ class Download:
         self._needs_disk = not read_nowait(chunk.path, chunk_range.first, data, fingerprints)
         return None if self._needs_disk else data
 
-    def _maybe_begin_read(self, chunk_range: _ChunkRange) -> Future[BlockReadResult] | None:
+    def _start_block_read_in_thread(self, chunk_range: _ChunkRange) -> Future[BlockReadResult] | None:
         """Start reading the cached blocks at the start of a range in a thread. Returns None if there are no such
         blocks."""
         chunk, count = chunk_range.chunk, self._cached_block_count(chunk_range)

@@ -73,7 +73,7 @@ class BlockFetcher:
         self._counters = counters
         self._running: dict[bytes, list[_BlockFetch]] = {}
         self._count = 0
-        self._fetches_max = memory_budget.scaled_count(8 * MIB, FETCHES_MAX, 4)
+        self._fetches_max = memory_budget.count_fitting_in_budget(8 * MIB, FETCHES_MAX, 4)
         self._fetch_limiter = trio.Semaphore(self._fetches_max)
 
     def blocks_in_flight(self, chunk_id: bytes) -> int:
@@ -85,9 +85,9 @@ class BlockFetcher:
         while missing := block_range_mask(first, stop) & ~chunk.blocks & ~self.blocks_in_flight(chunk.chunk_id):
             if self._count >= self._fetches_max // 2 or not self._store.is_writable:
                 return
-            self._start_fill(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
+            self._start_block_fetch(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 
-    def ensure_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch | None:
+    def find_or_start_block_fetch(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch | None:
         """Return the running fetch (fill) that includes the missing block `first`. If there is none, start a fetch of
         the blocks up to `stop`.
 
@@ -96,7 +96,7 @@ class BlockFetcher:
         for fill in self._running.get(chunk.chunk_id, ()):
             if fill.first <= first < fill.stop:
                 return fill
-        return self._start_fill(chunk, ticket, first, stop) if self._store.is_writable else None
+        return self._start_block_fetch(chunk, ticket, first, stop) if self._store.is_writable else None
 
     async def wait_for_block(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> bool:
         """Wait until the block `first` is cached, and return True. Return False if the block cannot be stored.
@@ -104,7 +104,7 @@ class BlockFetcher:
         Raises Unavailable, Corrupt or Refused (InvalidTicket) if the fetch fails.
         """
         while not chunk.blocks >> first & 1:
-            fill = self.ensure_fill(chunk, ticket, first, stop)
+            fill = self.find_or_start_block_fetch(chunk, ticket, first, stop)
             if fill is None:
                 return False
             await fill.progress.wait()
@@ -114,7 +114,7 @@ class BlockFetcher:
                 raise type(error)(error.code, error.message)
         return True
 
-    async def fetch(
+    async def fetch_verified_blocks(
         self, chunk: CachedChunk, ticket: bytes, first: int, stop: int
     ) -> AsyncGenerator[tuple[bytes, bytes]]:
         """Fetch the blocks [first, stop) from the origin, and yield each verified batch together with the chunk's hash
@@ -129,7 +129,7 @@ class BlockFetcher:
                 try:
                     async with (
                         self._upstream.stream("blocks", encode(GetBlocks(ticket, first, stop))) as pieces,
-                        aclosing(self._verify_batches(chunk, pieces, first, stop)) as batches,
+                        aclosing(self._verify_fetched_blocks(chunk, pieces, first, stop)) as batches,
                     ):
                         has_begun = True
                         async for hashes, data in batches:
@@ -141,7 +141,7 @@ class BlockFetcher:
                 else:
                     return
 
-    async def _verify_batches(
+    async def _verify_fetched_blocks(
         self, chunk: CachedChunk, pieces: AsyncGenerator[bytes], first: int, stop: int
     ) -> AsyncGenerator[tuple[bytes, bytes]]:
         buffer, hashes, hashes_bytes = bytearray(), b"", block_count(chunk.length) * HASH_BYTES
@@ -165,7 +165,7 @@ class BlockFetcher:
         if left:
             raise _corrupt_chunk_error(f"{left} bytes are missing")
 
-    def _start_fill(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch:
+    def _start_block_fetch(self, chunk: CachedChunk, ticket: bytes, first: int, stop: int) -> _BlockFetch:
         missing = (
             block_range_mask(first, aligned_fetch_end(first, stop))
             & ~chunk.blocks
@@ -174,12 +174,12 @@ class BlockFetcher:
         fill = _BlockFetch(ticket, first, first + count_consecutive_blocks(missing, first))
         self._running.setdefault(chunk.chunk_id, []).append(fill)
         self._count += 1
-        self._nursery.start_soon(self._run_fill, self._store.hold(chunk.chunk_id, chunk.length), fill)
+        self._nursery.start_soon(self._run_block_fetch, self._store.hold(chunk.chunk_id, chunk.length), fill)
         return fill
 
-    async def _run_fill(self, chunk: CachedChunk, fill: _BlockFetch) -> None:
+    async def _run_block_fetch(self, chunk: CachedChunk, fill: _BlockFetch) -> None:
         try:
-            async with aclosing(self.fetch(chunk, fill.ticket, fill.first, fill.stop)) as batches:
+            async with aclosing(self.fetch_verified_blocks(chunk, fill.ticket, fill.first, fill.stop)) as batches:
                 header = True
                 async for hashes, data in batches:
                     arguments = chunk.path, chunk.length, hashes if header else None, fill.first, data
@@ -187,7 +187,7 @@ class BlockFetcher:
                     stored = block_range_mask(fill.first, fill.first + block_count(len(data)))
                     chunk.hashes, header = hashes, False
                     self._fingerprints.add(chunk.chunk_id, chunk.length, fill.first, fingerprints_of(data))
-                    self._store.set_blocks(chunk, chunk.blocks | stored)
+                    self._store.set_cached_blocks(chunk, chunk.blocks | stored)
                     fill.first += stored.bit_count()
                     fill.progress.set()
                     fill.progress = trio.Event()

@@ -98,7 +98,7 @@ class Forwarder:
         If the origin was not contacted for this request, `status` supplies the parameters of the Cache-Status header.
         """
         response, references = answer.response, answer.references
-        presence = "bypass" if references is None else self._cache.coverage(references, span)
+        presence = "bypass" if references is None else self._cache.cached_coverage_of_body(references, span)
         outcome = "hit" if status and references is None else presence
         self.outcomes["miss" if outcome == "collapsed" else outcome] += 1
         if references is not None:
@@ -112,7 +112,7 @@ class Forwarder:
 @asynccontextmanager
 async def _stream_reply_body(reply: Reply) -> AsyncIterator[AsyncIterator[bytes]]:
     try:
-        async with aclosing(reply.pieces()) as pieces:
+        async with aclosing(reply.iter_body_pieces()) as pieces:
             yield pieces
     except ConnectionBroken as error:
         raise origin_unreachable_error(str(error)) from error

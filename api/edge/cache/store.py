@@ -57,7 +57,7 @@ class CacheStore:
         for _, chunk_id, blocks in sorted(files.scan_cache_folder(self._folder)):
             self._blocks[chunk_id] = blocks
             self._fifo.put(chunk_id, _accounted_disk_bytes(blocks), skip_small_queue=True)
-        self._evict()
+        self._evict_chunks_over_capacity()
 
     @property
     def used_bytes(self) -> int:
@@ -72,7 +72,7 @@ class CacheStore:
     def __len__(self) -> int:
         return len(self._blocks)
 
-    def blocks_of(self, chunk_id: bytes) -> int:
+    def cached_blocks_of_chunk(self, chunk_id: bytes) -> int:
         """Return the bitmask of a chunk's blocks that are cached."""
         held = self._held.get(chunk_id)
         return self._blocks.get(chunk_id, 0) if held is None else held.blocks
@@ -83,7 +83,7 @@ class CacheStore:
         chunk = self._held.get(chunk_id)
         if chunk is None:
             path = files.chunk_file_path(self._folder, chunk_id)
-            chunk = self._held[chunk_id] = CachedChunk(chunk_id, length, path, self.blocks_of(chunk_id))
+            chunk = self._held[chunk_id] = CachedChunk(chunk_id, length, path, self.cached_blocks_of_chunk(chunk_id))
         chunk.users += 1
         return chunk
 
@@ -93,15 +93,15 @@ class CacheStore:
         if not chunk.users:
             del self._held[chunk.chunk_id]
             if chunk.chunk_id not in self._blocks:
-                self._delete(chunk.chunk_id)
+                self._delete_chunk_file(chunk.chunk_id)
 
     def count_hit(self, chunk: CachedChunk) -> None:
         """Record that a request found all the blocks that it needs from this chunk in the cache."""
         if chunk.chunk_id not in self._blocks:
-            self.set_blocks(chunk, chunk.blocks)
+            self.set_cached_blocks(chunk, chunk.blocks)
         self._fifo.record_hit(chunk.chunk_id)
 
-    def set_blocks(self, chunk: CachedChunk, blocks: int) -> None:
+    def set_cached_blocks(self, chunk: CachedChunk, blocks: int) -> None:
         """Record which blocks a chunk's file contains, and evict chunks if the cache is then over its limit."""
         chunk.blocks = blocks
         if not blocks:
@@ -111,7 +111,7 @@ class CacheStore:
         self._blocks[chunk.chunk_id] = blocks
         self._fifo.put(chunk.chunk_id, _accounted_disk_bytes(blocks))
         self._update_capacity()
-        self._evict()
+        self._evict_chunks_over_capacity()
 
     def record_write_failure(self, error: OSError) -> None:
         """Record a failed write and pause writing. If the disk or a quota is full, also evict a tenth of the cache."""
@@ -123,7 +123,7 @@ class CacheStore:
         self._failed_at = self._measured_at = trio.current_time()
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             self._capacity = self.used_bytes * 9 // 10
-            self._evict()
+            self._evict_chunks_over_capacity()
 
     def _update_capacity(self) -> None:
         if trio.current_time() < self._measured_at + FREE_SPACE_CHECK_S:
@@ -134,14 +134,14 @@ class CacheStore:
             spare = disk.f_bavail * disk.f_frsize - min(RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 20)
             self._capacity = max(0, min(self.size_bytes, self.used_bytes + spare))
 
-    def _evict(self) -> None:
+    def _evict_chunks_over_capacity(self) -> None:
         for chunk_id in self._fifo.evict(self._capacity):
             self.evicted_chunks += 1
             del self._blocks[chunk_id]
             if chunk_id not in self._held:
-                self._delete(chunk_id)
+                self._delete_chunk_file(chunk_id)
 
-    def _delete(self, chunk_id: bytes) -> None:
+    def _delete_chunk_file(self, chunk_id: bytes) -> None:
         """Delete a chunk's cache file. The deletion does not run in a thread, because a delayed thread could delete a
         newer file with the same name."""
         with suppress(OSError):

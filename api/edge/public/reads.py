@@ -22,13 +22,18 @@ from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
 from api.edge.upstream.hosts import Upstream
 from api.protocols.origin.calls import EVICTIONS, Evictions
 from api.protocols.origin.protocol import DOWNLOAD_TICKET_S, TAGS, decode, encode
-from api.runtime.http.cache_control import forbids_storing, parse_directives, parse_seconds, shared_cache_lifetime
+from api.runtime.http.cache_control import (
+    parse_cache_directives,
+    parse_seconds,
+    request_forbids_caching,
+    shared_cache_lifetime,
+)
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
     evaluate_read_conditions,
+    if_range_allows_range,
     parse_conditions,
     parse_date_ms,
-    range_applies,
 )
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.ranges import content_range, parse_range
@@ -75,7 +80,7 @@ class EvictionPoller:
         self._current_until = -math.inf
 
     @property
-    def is_current(self) -> bool:
+    def are_evictions_up_to_date(self) -> bool:
         """Whether the edge has received the origin's cache evictions for all object changes, except those of the last
         few seconds."""
         return trio.current_time() < self._current_until
@@ -124,7 +129,7 @@ class PublicReads:
     def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
         self._forwarder = forwarder
         self._cache = cache
-        self.cached = CachedResponses(memory_budget.scaled_bytes(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
+        self.cached = CachedResponses(memory_budget.bytes_for_budget_share(1 / 8, CACHED_BYTES_MAX, 4 * MIB))
         self.follower = EvictionPoller(upstream, self.cached)
         self.local = 0
 
@@ -134,17 +139,17 @@ class PublicReads:
         if WARM_HEADER in request.headers and request.method == "GET":
             return await _warm_cache(self._forwarder, await self._forwarder.query_origin(request))
         if (key := _cache_key(request)) is not None:
-            return self._maybe_serve_fresh(request, key) or await self._forward(request, key)
+            return self._try_serve_fresh_response(request, key) or await self._forward(request, key)
         response = await self._forwarder.handle(request)
         if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
             self.cached.evict([_cache_tag_of_url(request)])  # so that the client reads its own write (RFC 9111 4.4)
         return response
 
-    def _maybe_serve_fresh(self, request: Request, key: _CacheKey) -> Response | None:
+    def _try_serve_fresh_response(self, request: Request, key: _CacheKey) -> Response | None:
         cached = self.cached.get(key)
-        if cached is None or not self.follower.is_current:
+        if cached is None or not self.follower.are_evictions_up_to_date:
             return None
-        asked = parse_directives(request.headers.get("cache-control", ""))
+        asked = parse_cache_directives(request.headers.get("cache-control", ""))
         age_max_s = parse_seconds(asked["max-age"]) if "max-age" in asked else math.inf
         if "no-cache" in asked or _age_s(cached) >= min(cached.lifetime.fresh_s, age_max_s, _FRESH_S_MAX):
             return None
@@ -154,7 +159,7 @@ class PublicReads:
         cached = self.cached.get(key)
         return cached if cached is not None and _age_s(cached) < cached.lifetime.bridging_s else None
 
-    def _maybe_serve_stale(self, request: Request, key: _CacheKey) -> Response | None:
+    def _try_serve_stale_response(self, request: Request, key: _CacheKey) -> Response | None:
         cached = self._find_usable_stale_response(key)
         return None if cached is None else self._maybe_respond_from_cache(request, cached, "hit; detail=stale-if-error")
 
@@ -164,11 +169,11 @@ class PublicReads:
             with trio.move_on_after(math.inf if self._find_usable_stale_response(key) is None else SERVE_STALE_AFTER_S):
                 answer = await self._forward_and_cache(request, key)
         except Unavailable as error:
-            if error.code == "EdgeRefused" or (stale := self._maybe_serve_stale(request, key)) is None:
+            if error.code == "EdgeRefused" or (stale := self._try_serve_stale_response(request, key)) is None:
                 raise
             return stale
         has_failed = answer is None or (answer.response.status >= 500 and answer.response.stream is None)
-        if has_failed and (stale := self._maybe_serve_stale(request, key)) is not None:
+        if has_failed and (stale := self._try_serve_stale_response(request, key)) is not None:
             return stale
         answer = answer or await self._forward_and_cache(request, key)
         if not _is_unconditional_full_get(request) and _is_cacheable(answer):
@@ -188,7 +193,9 @@ class PublicReads:
                 tags = (*map(int, answer.edge_headers[TAGS].split()), _cache_tag_of_url(request))
                 size = estimate_memory_bytes(answer, sum(len(part or "") for part in key))
                 if lifetime is not None:
-                    self.cached.maybe_add(key, CachedResponse(answer, tags, lifetime, since, size), fill)
+                    self.cached.add_response_unless_evicted(
+                        key, CachedResponse(answer, tags, lifetime, since, size), fill
+                    )
         return answer
 
     async def _cache_full_response(self, request: Request, key: _CacheKey) -> None:
@@ -216,7 +223,7 @@ class PublicReads:
         verdict = evaluate_read_conditions(parse_conditions(request.headers), *version)
         if verdict == "failed":
             return None
-        if verdict == "go" and range_applies(request.headers.get("if-range"), *version):
+        if verdict == "go" and if_range_allows_range(request.headers.get("if-range"), *version):
             try:
                 span = parse_range(request.headers.get("range"), size)
             except Refused:
@@ -232,7 +239,7 @@ class PublicReads:
             answer = OriginAnswer(Response(304, tuple(repeated)), None, {})
         elif request.method == "HEAD":
             answer = OriginAnswer(Response(206 if span else 200, tuple(headers), length=size), None, {})
-        elif references is None or self._cache.coverage(references, span) == "hit":
+        elif references is None or self._cache.cached_coverage_of_body(references, span) == "hit":
             answer = OriginAnswer(Response(206 if span else 200, tuple(headers), full.body, None, size), references, {})
         else:
             return None
@@ -248,7 +255,7 @@ def _cache_key(request: Request) -> _CacheKey | None:
     headers = request.headers
     if request.method not in ("GET", "HEAD") or request.length != 0 or "authorization" in headers:
         return None
-    if forbids_storing(headers):
+    if request_forbids_caching(headers):
         return None
     if any(name.startswith(("x-amz-", "access-control-")) and name != _CHECKSUM_MODE for name in headers):
         return None

@@ -62,7 +62,7 @@ class CachedResponses:
         finally:
             self._fills.remove(fill)
 
-    def maybe_add(self, key: Hashable, cached: CachedResponse, fill: PendingRequest) -> None:
+    def add_response_unless_evicted(self, key: Hashable, cached: CachedResponse, fill: PendingRequest) -> None:
         """Cache a response, unless one of its tags was evicted during the request. Call it inside `track_evictions`."""
         if any(tags is None or not tags.isdisjoint(cached.tags) for tags in fill.evicted):
             return

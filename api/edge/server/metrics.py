@@ -1,7 +1,7 @@
 """The Prometheus metrics of an edge. The HTTP metrics have the same names as at the origin.
 
-`send_reports` sends the edge's counters to the origin for `trilith edge list`, and receives the origin's hosts in
-return.
+`report_counters_to_origin` sends the edge's counters to the origin for `trilith edge list`, and receives the origin's
+hosts in return.
 """
 
 from collections.abc import Iterator
@@ -105,7 +105,7 @@ class Metrics:
         yield responses
 
 
-async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, reads: PublicReads) -> None:
+async def report_counters_to_origin(upstream: Upstream, forwarder: Forwarder, cache: Cache, reads: PublicReads) -> None:
     """Send the edge's counters to the origin until cancelled.
 
     The first report is sent immediately. Later reports follow every `REPORT_S` if a counter has changed, and every

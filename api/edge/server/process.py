@@ -20,7 +20,7 @@ from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.cache.store import CacheStore
 from api.edge.public.reads import PublicReads
-from api.edge.server.metrics import Metrics, send_reports
+from api.edge.server.metrics import Metrics, report_counters_to_origin
 from api.edge.upstream.hosts import STALL_TIMEOUT_S, Upstream
 from api.operator.health import CHECKS, PATHS
 from api.protocols.origin.token import EdgeToken
@@ -34,7 +34,7 @@ from api.runtime.server.forwarded import TrustedProxies
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_log import request_ids
 from api.runtime.server.server import serve
-from api.runtime.server.sockets import Listener, address_of
+from api.runtime.server.sockets import Listener, socket_address_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
 from cluster.local.systemd import notify
@@ -87,7 +87,7 @@ async def run_edge(
             forwarder = Forwarder(token.name, upstream, cache)
             reads = PublicReads(forwarder, upstream, cache)
             services.start_soon(reads.follower.run)
-            services.start_soon(send_reports, upstream, forwarder, cache, reads)
+            services.start_soon(report_counters_to_origin, upstream, forwarder, cache, reads)
             await _serve(settings, Edge(upstream, cache, forwarder, reads), reads.handle, stopping, task_status)
             services.cancel_scope.cancel()
 
@@ -137,11 +137,11 @@ async def _serve(
     start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=SHUTDOWN_GRACE_S)
     async with trio.open_nursery() as serving:
         await serving.start(start, port, [listener], connections)
-        urls = {"url": f"{'http' if settings.tls is None else 'https'}://{address_of(settings.port)}"}
+        urls = {"url": f"{'http' if settings.tls is None else 'https'}://{socket_address_of(settings.port)}"}
         if settings.metrics_port is not None:
             listeners = [Listener(settings.metrics_port)]
             await serving.start(start, new_port(handle_monitoring, errors), listeners, Connections(limits, errors))
-            urls["metrics"] = f"http://{address_of(settings.metrics_port)}/metrics"
+            urls["metrics"] = f"http://{socket_address_of(settings.metrics_port)}/metrics"
         _log.info("ready", **urls, cached_bytes=settings.store.used_bytes, pid=os.getpid())
         notify("READY=1")
         task_status.started(edge)

@@ -13,7 +13,7 @@ import trio
 
 from api.runtime.http.messages import Headers, Request
 from api.runtime.server.connection_limits import READ_BYTES, Stream
-from api.runtime.server.http1 import LAST_CHUNK, ChunkedDecoder, chunk_line
+from api.runtime.server.http1 import LAST_CHUNK, ChunkedDecoder, encode_chunk_size_line
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 
@@ -56,7 +56,7 @@ class Reply:
             if line:
                 yield (_parse_header_line(line),)
 
-    async def pieces(self) -> AsyncGenerator[bytes]:
+    async def iter_body_pieces(self) -> AsyncGenerator[bytes]:
         """Yield the response body piece by piece. Raises ConnectionBroken if the connection fails."""
         if self.body is not None:
             yield self.body
@@ -69,7 +69,7 @@ class Reply:
             chunked = ChunkedDecoder(_LIMITS)
             while not chunked.done:
                 try:
-                    piece = chunked.decode_next(buffer)
+                    piece = chunked.decode_next_body_bytes(buffer)
                 except Refused as error:
                     raise ConnectionBroken(error.message) from error
                 if piece:
@@ -91,7 +91,7 @@ class Reply:
                 raise ConnectionBroken(
                     f"a response from the origin has no Content-Length, or is longer than {bytes_max} bytes"
                 )
-            self.body = b"".join([piece async for piece in self.pieces()])
+            self.body = b"".join([piece async for piece in self.iter_body_pieces()])
         return self.body
 
     def close(self) -> None:
@@ -121,7 +121,7 @@ class Connection:
         self.received_at = -math.inf
 
     @property
-    def is_waiting(self) -> bool:
+    def is_waiting_for_peer(self) -> bool:
         """Whether a task is blocked sending to or receiving from the peer."""
         return self._waits > 0
 
@@ -131,7 +131,7 @@ class Connection:
 
     async def handshake(self) -> None:
         """Perform the TLS handshake, if the connection uses TLS. Raises ConnectionBroken if it fails."""
-        with self._track_wait():
+        with self._track_socket_wait():
             await self._stream.handshake()
 
     async def exchange(self, method: str, message: bytes, upload: Request | None = None) -> Reply:
@@ -158,9 +158,9 @@ class Connection:
             reply = await self._read_reply(method)
             if reply.status != 100:
                 return reply
-        return await self._upload(upload)
+        return await self._send_body_and_read_reply(upload)
 
-    async def _upload(self, request: Request) -> Reply:
+    async def _send_body_and_read_reply(self, request: Request) -> Reply:
         """Send the request body and return the reply. The reply is read concurrently, because the origin may refuse at
         any time."""
         outcome: list[Reply | Exception] = []
@@ -192,7 +192,9 @@ class Connection:
             if left is not None:
                 left -= len(piece)
                 self.has_sent_all = not left
-            await self._send(piece if left is not None else b"".join((chunk_line(len(piece)), piece, b"\r\n")))
+            await self._send(
+                piece if left is not None else b"".join((encode_chunk_size_line(len(piece)), piece, b"\r\n"))
+            )
         if left is None:
             self.has_sent_all = True
             await self._send(LAST_CHUNK)
@@ -237,7 +239,7 @@ class Connection:
     async def receive(self, bytes_max: int = BUFFERED_BYTES_MAX) -> bytes:
         """Receive more bytes from the socket, bypassing `buffer`. Raises ConnectionBroken if the connection fails or is
         closed."""
-        with self._track_wait():
+        with self._track_socket_wait():
             data = await self._stream.receive_some(bytes_max)
         if not data:
             raise ConnectionBroken("the connection was closed")
@@ -245,11 +247,11 @@ class Connection:
         return data
 
     async def _send(self, data: bytes) -> None:
-        with self._track_wait():
+        with self._track_socket_wait():
             await self._stream.send_all(data)
 
     @contextmanager
-    def _track_wait(self) -> Iterator[None]:
+    def _track_socket_wait(self) -> Iterator[None]:
         self._waits += 1
         self.active_at = trio.current_time()
         try:

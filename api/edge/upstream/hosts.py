@@ -32,9 +32,9 @@ from api.protocols.origin.protocol import (
     decode,
 )
 from api.runtime.http.messages import Request
-from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
+from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, error_from_wire
 from cluster.log import get_logger
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 from cluster.rpc.streams import connection_from_stream
 
 HEALTH_CHECK_INTERVAL_S = 2.0
@@ -79,7 +79,7 @@ class OriginHost:
 
     def url_with_host(self, name: str) -> str:
         """Return a URL with this host's scheme and port, but a different host name."""
-        return f"{'https' if self._tls else 'http'}://{join_listen(name, self._port)}"
+        return f"{'https' if self._tls else 'http'}://{format_listen_address(name, self._port)}"
 
     def take_idle_connection(self) -> Connection | None:
         """Take a reusable idle connection from the pool, or return None if there is none."""
@@ -125,12 +125,12 @@ class OriginHost:
             _log.info("origin_recovered", origin=self.url)
         self.failure = failure
 
-    async def watch(self) -> None:
+    async def monitor_health(self) -> None:
         """Run health checks and close connections that have timed out, until `watching` or the task is cancelled."""
         with self.watching:
-            await self._watch()
+            await self._run_health_check_loop()
 
-    async def _watch(self) -> None:
+    async def _run_health_check_loop(self) -> None:
         try:
             while True:
                 began = trio.current_time()
@@ -146,7 +146,7 @@ class OriginHost:
                     timeout_s = (
                         STALL_TIMEOUT_S if not self.is_silent else HOST_TIMEOUT_S if connection.has_begun_body else 0
                     )
-                    if connection.is_waiting and now - connection.active_at >= timeout_s:
+                    if connection.is_waiting_for_peer and now - connection.active_at >= timeout_s:
                         connection.close()
                 while self._idle and (self.is_silent or self._idle[0].active_at < now - _IDLE_S):
                     self._idle.popleft().close()
@@ -193,7 +193,7 @@ class Upstream:
         """Monitor the health of the origin's hosts until cancelled."""
         async with trio.open_nursery() as self._nursery:
             for host in self.hosts:
-                self._nursery.start_soon(host.watch)
+                self._nursery.start_soon(host.monitor_health)
 
     def update_hosts(self, names: list[str]) -> None:
         """Update the list of hosts from the names that the origin reports. The configured URLs are always kept.
@@ -210,7 +210,7 @@ class Upstream:
             host = OriginHost(model.url_with_host(name), self._tls)
             host.failure = "the host has not been checked yet"
             self.hosts.append(host)
-            self._nursery.start_soon(host.watch)
+            self._nursery.start_soon(host.monitor_health)
 
     async def forward(self, request: Request, via: str) -> Reply:
         """Forward a client's request, and return the origin's reply, whatever its status. `via` is this edge's Via
@@ -262,7 +262,7 @@ class Upstream:
             if reply.status >= 300:
                 raise _error_from_reply(reply)
             try:
-                async with aclosing(reply.pieces()) as pieces:
+                async with aclosing(reply.iter_body_pieces()) as pieces:
                     yield pieces
             except ConnectionBroken as error:
                 raise origin_unreachable_error(str(error)) from error
@@ -287,19 +287,19 @@ class Upstream:
                 continue
             fields = {"host": host.host_and_port, **headers, CREDENTIAL: self._credential, FRAMES: "zstd"}
             message = _encode_request_head(method, target, fields) + body
-            reply = await self._try_host(host, method, message, upload, is_read=is_read)
+            reply = await self._try_request_on_host(host, method, message, upload, is_read=is_read)
             if reply is None:
                 continue
             if reply.status == 503 and is_read and upload is None and reply.body is not None:
                 busy = reply
                 continue
             is_open = target.partition(b"?")[0] in self._open_paths
-            return reply if is_open and reply.status < 400 else self._check_edge_accepted(reply, request_number)
+            return reply if is_open and reply.status < 400 else self._check_origin_accepted_edge(reply, request_number)
         if busy is not None:
             return busy
         raise origin_unreachable_error("; ".join(f"{host.url}: {host.failure}" for host in hosts))
 
-    async def _try_host(
+    async def _try_request_on_host(
         self, host: OriginHost, method: str, message: bytes, upload: Request | None, *, is_read: bool
     ) -> Reply | None:
         """Send a request to one host and return the reply. Returns None after a failure that is safe to retry on
@@ -325,7 +325,7 @@ class Upstream:
                     return None
                 idle = None  # retry on a new connection: the host may have just closed the idle one
 
-    def _check_edge_accepted(self, reply: Reply, request_number: int) -> Reply:
+    def _check_origin_accepted_edge(self, reply: Reply, request_number: int) -> Reply:
         """Check that the origin treated the request as coming from an edge, and return the reply.
 
         Raises Unavailable (EdgeRefused) otherwise. An API process without edge support omits the edge protocol's
@@ -373,6 +373,6 @@ def _encode_request_head(method: str, target: bytes, headers: Mapping[str, str])
 
 def _error_from_reply(reply: Reply) -> TrilithError:
     if ERROR in reply.fields and reply.body:
-        return from_wire(decode(reply.body, WireError))
+        return error_from_wire(decode(reply.body, WireError))
     code = reply.fields.get("x-error-code", "InternalError")
     return (Corrupt if reply.status == 500 else Unavailable)(code, f"the origin responded with {reply.status} {code}")

@@ -14,7 +14,7 @@ from api.host.admin.reshape import reshape_server
 from api.runtime.workers.tasks import PrepareMember, Reshape, Task
 from cluster.config import FILE_NAME, MemberConfig, load
 from cluster.errors import Refused, TrilithError
-from cluster.local.supervisor import wait_until_saved_to_drives
+from cluster.local.supervisor import wait_until_host_files_saved
 
 
 def main(folder: Path, task: Task) -> None:
@@ -28,7 +28,7 @@ def main(folder: Path, task: Task) -> None:
             replace_member(config, task.name)
         else:
             replace_disk(config, task.name)
-        wait_until_saved_to_drives(folder)
+        wait_until_host_files_saved(folder)
     except (TrilithError, OSError) as error:
         failure = error if isinstance(error, TrilithError) else Refused(type(error).__name__, str(error))
         sys.stdout.buffer.write(msgspec.json.encode(failure.to_wire()))

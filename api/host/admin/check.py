@@ -17,11 +17,11 @@ from api.host.admin.counters import compare_counters
 from api.host.session import run_with_admin, run_with_cluster
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.check.bookmarks import Bookmarks, open_saved_progress
-from api.operator.admin.check.comparison import AffectedObject, Comparison, Report
-from api.operator.admin.check.lost import DeletionPlan, apply_deletion
+from api.operator.admin.check.comparison import AffectedObject, MetadataDiskComparison, Report
+from api.operator.admin.check.lost import LostObjectDeletionPlan, apply_deletion
 from api.operator.admin.check.mirrors import check_mirrors
 from api.operator.admin.check.object_keys import verify_object_keys
-from api.operator.admin.check.text import Notice, describe_report, object_display_name
+from api.operator.admin.check.text import AdvisoryLine, describe_report, object_display_name
 from api.operator.admin.check.verification import Verification
 from api.operator.admin.schema import CheckRequest
 from api.runtime.http.timestamps import iso_time_in_seconds
@@ -29,14 +29,16 @@ from api.steward.cluster_keys import ReloadingSealer
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 from cluster.tasks import open_unwrapping_nursery
 from cluster.text import human_bytes
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.client import MetaClient
 
 
-def run_check(config: Config, request: CheckRequest, observer: ActionObserver = SILENT_OBSERVER) -> Comparison:
+def run_check(
+    config: Config, request: CheckRequest, observer: ActionObserver = SILENT_OBSERVER
+) -> MetadataDiskComparison:
     """Compare the metadata with the disks, and verify or repair replicas if `request` specifies that.
 
     An interrupted check with the same options is resumed. Raises Refused (NoSuchBucket) if the request specifies an
@@ -55,15 +57,17 @@ def run_check(config: Config, request: CheckRequest, observer: ActionObserver = 
         counters = marks.load("counters", WrongCounters) or compare_counters(config)
         marks.update("counters", counters)
 
-        async def act(meta: MetaClient, nodes: Nodes) -> Comparison:
+        async def act(meta: MetaClient, nodes: Nodes) -> MetadataDiskComparison:
             admin = Admin(config, meta, nodes, progress)
-            return await Comparison(admin, counters, reading, marks).run(repair=request.repair)
+            return await MetadataDiskComparison(admin, counters, reading, marks).run(repair=request.repair)
 
         with open_check_meter(observer.notice) as progress:
             return run_with_cluster(config, act)
 
 
-def delete_lost_objects(config: Config, before: Report, plan: DeletionPlan, observer: ActionObserver) -> Report:
+def delete_lost_objects(
+    config: Config, before: Report, plan: LostObjectDeletionPlan, observer: ActionObserver
+) -> Report:
     """Delete the lost objects in `plan`, except locked objects, and check the cluster again.
 
     The returned report keeps the read and repair totals of the earlier report, `before`.
@@ -89,7 +93,7 @@ def report_check_result(config: Config, request: CheckRequest, report: Report, o
     report.mirrors, unread = run_with_cluster(config, lambda meta, _nodes: check_mirrors(meta, read=request.read == ""))
     report.unchecked += unread
     for line in describe_report(report, config.home) if request.format == "text" else ():
-        (observer.notice if isinstance(line, Notice) else observer.result_line)(line)
+        (observer.notice if isinstance(line, AdvisoryLine) else observer.result_line)(line)
     if report.objects_lost:
         report_backups_with_lost_chunks(config, report, observer)
     is_damaged = report.damaged and not request.repair and not report.deleted
@@ -110,7 +114,7 @@ def report_backups_with_lost_chunks(config: Config, report: Report, observer: Ac
 
 def _verify_replicas(config: Config, scope: Name | None, marks: Bookmarks, observer: ActionObserver) -> Verification:
     async def act(meta: MetaClient, nodes: Nodes) -> Verification:
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
         admin = Admin(config, meta, nodes, progress)
         reading = Verification(admin, scope, marks)
         keys = KeyService(meta, ReloadingSealer(config.path(config.identity.cluster_key)))

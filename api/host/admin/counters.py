@@ -14,7 +14,7 @@ import msgspec
 from api.client.progress import ProgressMeter
 from api.client.terminal import exit_on_error, print_json, print_message
 from api.host.admin.check_meter import open_check_meter
-from api.host.admin.saving import save_snapshot
+from api.host.admin.saving import save_metadata_snapshot
 from cluster.config import FILE_NAME, Config, load
 from cluster.linux import fcntl
 from metaraft.check.references import find_wrong_counters
@@ -91,7 +91,7 @@ def main(folder: str) -> None:
             except BlockingIOError:
                 print_message("waiting for another check, which is copying the metadata")
                 fcntl.flock(lock, fcntl.LOCK_EX)
-            save_snapshot(config, file, progress, replace=True)
+            save_metadata_snapshot(config, file, progress, replace=True)
             txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed
         with open_check_meter(print_message) as progress:

@@ -17,21 +17,21 @@ import trio
 
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, disks_missing_after_restore
-from api.host.admin.replace_disk import pid_file, wait_started
+from api.host.admin.replace_disk import pid_file, wait_for_daemon_start
 from api.host.background import wait_until
-from api.host.new_node import add_node, claim_folder, has_disk, plan_chunk_daemon
-from api.host.owner import prepare_folder
-from api.host.recovery.returning import is_old_disk, refuse_newer_state
+from api.host.new_node import add_node, format_folder_as_disk, is_folder_formatted_as_disk, plan_chunk_daemon
+from api.host.owner import make_folder_writable_for_cluster
+from api.host.recovery.returning import is_disk_of_old_cluster, refuse_if_newer_metadata_survives
 from api.host.recovery.surviving_files import (
     SurvivingFiles,
     find_old_config_files,
     find_sources,
-    move_aside,
+    move_paths_aside,
     next_aside_folder,
 )
 from api.host.session import run_with_admin, run_with_cluster
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin, Plan
-from api.operator.admin.disks.add import apply_addition, plan_addition
+from api.operator.admin.disks.add import apply_disk_addition, plan_disk_addition
 from api.operator.admin.disks.listing import describe_disks
 from api.operator.admin.disks.movement import estimate_rebalancing
 from api.operator.admin.disks.requests import execute_disk_request, report_outcome
@@ -42,14 +42,20 @@ from chunkd.protocol.messages import NodeStatus
 from chunkd.store.layout import read_format
 from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, parse_address
 from cluster.errors import Refused, Unavailable
-from cluster.identity import operator_identity, uses_tcp
+from cluster.identity import any_node_uses_tcp, operator_identity
 from cluster.local.hints import recover_command, status_command
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restore_record
 from cluster.local.role_logs import last_logged_reason
 from cluster.local.sections import remove_chunkd_section
-from cluster.local.supervisor import PID_FILE, RUN_NAME, request_removal, request_start, wait_until_saved_to_drives
-from cluster.local.weights import weight_for_size
+from cluster.local.supervisor import (
+    PID_FILE,
+    RUN_NAME,
+    request_node_removal,
+    request_node_start,
+    wait_until_host_files_saved,
+)
+from cluster.local.weights import placement_weight_for_size
 from cluster.ports import is_address_in_use
 from cluster.process import read_pid
 from cluster.twin_files import has_format_file
@@ -78,7 +84,7 @@ def add_disk_in_folder(
     After a recovery, the folder may be a disk of the old cluster, which is then adopted first.
     """
     if new.directory is not None:
-        prepare_folder(Path(config.home), Path(config.home, new.directory), plan=plan)
+        make_folder_writable_for_cluster(Path(config.home), Path(config.home, new.directory), plan=plan)
         if not adopt_old_cluster_disk(
             config, config.path(new.directory), observer, plan=plan, discard_newer=discard_newer
         ):
@@ -109,7 +115,7 @@ def add_daemon(
     ):
         name, zone, weight = name or old.node, old.zone, old.weight
         info = msgspec.structs.replace(info, disks=tuple(disk for disk in info.disks if disk != old))
-    node = None if info is None else find_unfinished_daemon(config, info, name, directory)
+    node = None if info is None else find_daemon_being_added(config, info, name, directory)
     is_planned = node is not None
     if node is None:
         taken = None if info is None else _reserved_node_names(info, name)
@@ -125,7 +131,7 @@ def add_daemon(
             zones=zones,
             scale=scale,
         )
-        if info is None and may_register and has_disk(config, node):
+        if info is None and may_register and is_folder_formatted_as_disk(config, node):
             raise Refused(
                 "NotRunning",
                 f"{config.path(node.directory)} is a disk already, and can only be added back while the cluster is "
@@ -134,14 +140,14 @@ def add_daemon(
     if plan or info is None:  # otherwise `_register_disk` prints the warnings about the new disk
         disks = map(_disk_from_config, config.chunkd) if info is None else info.disks
         # Only the daemon can report its current disk id, so a disk with the same name is not a conflict yet.
-        observer.warn(
-            plan_addition(config, [disk for disk in disks if disk.node != node.name], _disk_from_config(node))
+        observer.warn_about_plan(
+            plan_disk_addition(config, [disk for disk in disks if disk.node != node.name], _disk_from_config(node))
         )
     in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
     if plan:
         if not is_planned:
-            claim_folder(config, node, in_use, only_check=True)
-        observer.result_line(_describe_plan(config, info, node))
+            format_folder_as_disk(config, node, in_use, only_check=True)
+        observer.result_line(_describe_planned_disk(config, info, node))
         return
     if not is_planned:
         config, node = add_node(config, node, in_use)
@@ -153,7 +159,7 @@ def add_daemon(
         )
         observer.result_line(f"{node.name} was added to {config.home}/{FILE_NAME}; {joins}")
         if not may_register:
-            request_start(Path(config.base, RUN_NAME), node.name)
+            request_node_start(Path(config.base, RUN_NAME), node.name)
             observer.result_line(
                 "then register it on a host with the keys of a member: "
                 f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
@@ -161,8 +167,8 @@ def add_daemon(
             )
         return
     # Flush the configuration first, so that a registered disk is still in cluster.toml after a power cut.
-    wait_until_saved_to_drives(Path(config.base))
-    if read_pid(pid_file(config, node)) is None and not request_start(Path(config.base, RUN_NAME), node.name):
+    wait_until_host_files_saved(Path(config.base))
+    if read_pid(pid_file(config, node)) is None and not request_node_start(Path(config.base, RUN_NAME), node.name):
         command = f"`python -P -m chunkd --config {config.home}/{FILE_NAME} --node {node.name}`"
         observer.notice(f"no supervisor is running on this host; start the chunk daemon with {command}")
     _register_disk(config, node, node.weight, observer)
@@ -186,7 +192,7 @@ def change_disk(config: Config, name: str, request: DiskRequest, observer: Actio
     """
 
     async def on_plan(plan: Plan) -> None:
-        observer.warn(plan)
+        observer.warn_about_plan(plan)
 
     report_outcome(
         run_with_admin(config, lambda admin: execute_disk_request(admin, name, request, on_plan)),
@@ -202,7 +208,7 @@ def _remove_local_daemon(config: Config, node: ChunkdConfig, observer: ActionObs
     """Stop the daemon of a removed disk, and delete its section from cluster.toml."""
     is_here = node in local_nodes_only(config).chunkd
     if is_here:  # request the removal even if the daemon is down, so that the supervisor stops tracking it
-        if request_removal(Path(config.base, RUN_NAME), node.name):
+        if request_node_removal(Path(config.base, RUN_NAME), node.name):
             wait_until(lambda: read_pid(pid_file(config, node)) is None, 2 * config.timings.shutdown_s)
         if (pid := read_pid(pid_file(config, node))) is not None:
             observer.notice(f"process {pid} of {node.name} is still running; stop it manually")
@@ -234,9 +240,9 @@ def adopt_old_cluster_disk(
                 f"{next_aside_folder(folder)}"
             )
             if not plan:
-                move_aside(folder, next_aside_folder(folder), old)
+                move_paths_aside(folder, next_aside_folder(folder), old)
         return not (old and plan)
-    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_old_disk(disk, restored):
+    if (disk := read_format(folder)).cluster_id == config.cluster_id or not is_disk_of_old_cluster(disk, restored):
         return True
     if not discard_newer:
         found = SurvivingFiles(folder, None, {folder: disk})
@@ -246,7 +252,7 @@ def adopt_old_cluster_disk(
             "Use --discard-newer to discard these changes. To keep them, and discard everything written since the "
             f"recovery instead, run `trilith down`, then {again}"
         )
-        refuse_newer_state(found, config.cluster_id, restored.snapshot, advice)
+        refuse_if_newer_metadata_survives(found, config.cluster_id, restored.snapshot, advice)
     if plan:
         observer.result_line(f"{folder} is a disk of the old cluster, and would be adopted with its chunks")
     else:
@@ -282,7 +288,7 @@ def _can_register_disks(config: Config) -> bool:
     """Return whether this host has the credentials to access the metadata, which it needs to register a disk."""
     folder = config.path(config.identity.tls)
     others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
-    return not uses_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
+    return not any_node_uses_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
 
 
 def _read_registered_disks(config: Config) -> tuple[SpaceInfo | None, list[tuple[int, int]]]:
@@ -300,7 +306,7 @@ def _read_registered_disks(config: Config) -> tuple[SpaceInfo | None, list[tuple
                 f"adding nodes requires feature level {_DISK_ADDRESSES_LEVEL} or higher; "
                 "run `trilith level --raise` first",
             )
-        return info, _weights_and_sizes(info, nodes)
+        return info, _disk_weights_and_sizes(info, nodes)
 
     is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None
     all_here = local_nodes_only(config).member == config.member
@@ -316,7 +322,7 @@ def _read_registered_disks(config: Config) -> tuple[SpaceInfo | None, list[tuple
         return None, []
 
 
-def _weights_and_sizes(info: SpaceInfo, nodes: Nodes) -> list[tuple[int, int]]:
+def _disk_weights_and_sizes(info: SpaceInfo, nodes: Nodes) -> list[tuple[int, int]]:
     """Return the weight and the size in bytes of each disk that responds."""
     return [(one.weight, one.bytes_total) for one in describe_disks(info, nodes.status(), 0) if one.bytes_total]
 
@@ -327,7 +333,7 @@ def _reserved_node_names(info: SpaceInfo, name: str | None) -> list[str]:
     return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
 
 
-def find_unfinished_daemon(
+def find_daemon_being_added(
     config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
 ) -> ChunkdConfig | None:
     """Return this host's chunk daemon with the given name or folder, or None.
@@ -345,7 +351,7 @@ def find_unfinished_daemon(
     return None
 
 
-def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -> str:
+def _describe_planned_disk(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -> str:
     text = (
         f"{node.name} would use {config.path(node.directory)} in zone {node.zone or node.host}, with weight "
         f"{node.weight}, at {node.dial or node.listen}"
@@ -377,13 +383,15 @@ def _register_disk(
     async def act(admin: Admin) -> bytes:
         status, info = await _wait_for_disk(admin, node), await admin.read_space()
         chosen = (
-            weight_for_size(status.bytes_total, _weights_and_sizes(info, admin.nodes)) if weight is None else weight
+            placement_weight_for_size(status.bytes_total, _disk_weights_and_sizes(info, admin.nodes))
+            if weight is None
+            else weight
         )
         disk = msgspec.structs.replace(_disk_from_config(node), disk_id=status.disk_id, weight=chosen)
-        planned = plan_addition(config, info.disks, disk)
-        observer.warn(planned)
+        planned = plan_disk_addition(config, info.disks, disk)
+        observer.warn_about_plan(planned)
         if not plan:
-            await apply_addition(admin.meta, planned)
+            await apply_disk_addition(admin.meta, planned)
         return disk.disk_id
 
     try:
@@ -402,7 +410,7 @@ async def _wait_for_disk(admin: Admin, node: ChunkdConfig) -> NodeStatus:
     found: NodeStatus | None = None
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
-        await wait_started(client.wait_connected, pid_file(admin.config, node))
+        await wait_for_daemon_start(client.wait_connected, pid_file(admin.config, node))
         with suppress(Unavailable):
             found = await client.status(deadline=admin.meta.deadline())
         nursery.cancel_scope.cancel()

@@ -22,8 +22,8 @@ def describe_backups_with_lost_chunks(config: Config, report: Report) -> Iterato
         try:
             with open_destination(name, scratch_parent_folder(config), config) as destination:
                 if not destination.list_runs({}):
-                    destination.choose_run(None)  # raises the error that explains why there is no backup run
-                count = sum(1 for _ in ChunkCatalog(destination).select(lost).entries)
+                    destination.choose_backup_run(None)  # raises the error that explains why there is no backup run
+                count = sum(1 for _ in ChunkCatalog(destination).select_chunks(lost).entries)
         except (TrilithError, OSError) as error:
             yield (
                 f"the backup in {name} cannot be read here ({error}); on {run.host}, "

@@ -7,12 +7,12 @@ from pathlib import Path
 from api.client.terminal import print_message
 from api.host.admin.disks import change_disk
 from api.host.admin.reshape import add_server_folder
-from api.host.background import start_detached, stop_cluster
+from api.host.background import start_supervisor_detached, stop_cluster
 from api.host.recovery.steps import RecoveryPlan
 from api.host.session import run_with_admin
 from api.host.spec import HostSpec
 from api.operator.admin.action import ActionObserver
-from api.operator.admin.check.resume import apply_resume, plan_resume
+from api.operator.admin.check.resume import plan_cluster_resume, resume_paused_cluster
 from api.operator.admin.schema import DiskRemoval
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
@@ -48,7 +48,9 @@ def finish_server_recovery(
     repeat. Errors of the individual steps propagate.
     """
     if supervisor_pid(folder) is None:
-        start_detached(HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0))
+        start_supervisor_detached(
+            HostSpec(folders=(folder,), listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)
+        )
     try:
         for one in drives:
             add_server_folder(load_supervisor_config(folder), Path(one), observer)
@@ -58,8 +60,8 @@ def finish_server_recovery(
             if disk.state != "removed" and disk.disk_id not in found:
                 change_disk(config, disk.node, DiskRemoval(), observer)
         if plan.has_all_objects:
-            (resumption := run_with_admin(config, partial(plan_resume, checks=True))).raise_if_risky()
-            run_with_admin(config, partial(apply_resume, plan=resumption))
+            (resumption := run_with_admin(config, partial(plan_cluster_resume, checks=True))).raise_if_risky()
+            run_with_admin(config, partial(resume_paused_cluster, plan=resumption))
     finally:
         stop_cluster(folder)
     (folder / RECOVERY_FOLDER / MADE_FILE).unlink()

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from api.client.endpoint import find_access
+from api.client.endpoint import find_connection_settings
 from api.client.http import Client, decode
 from api.host.background import wait_until
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
@@ -12,7 +12,14 @@ from cluster.config import CHUNK_DAEMON, MEMBER, Config, parse_address, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_logged_error
-from cluster.local.supervisor import READY_SUFFIX, RUN_NAME, STOP_SUFFIX, STOPPED_SUFFIX, request_start, request_stop
+from cluster.local.supervisor import (
+    READY_SUFFIX,
+    RUN_NAME,
+    STOP_SUFFIX,
+    STOPPED_SUFFIX,
+    request_node_start,
+    request_node_stop,
+)
 from cluster.ports import routable_host_of
 from cluster.process import read_pid
 from cluster.text import plural
@@ -24,7 +31,7 @@ _STATUS_TIMEOUT_S = 5.0  # timeout of the status request
 _SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
 
 
-def require_own_node(config: Config, name: str) -> Config:
+def require_node_on_this_host(config: Config, name: str) -> Config:
     """Return the configuration if the node belongs to this host. Otherwise raise Refused (NoSuchNode)."""
     here = [node.name for node in local_nodes_only(config).nodes]
     if name in here:
@@ -58,7 +65,7 @@ def stop_process(config: Config, name: str, *, force: bool) -> None:
     was_running = read_pid(_run_file_path(config, name, ".pid")) is not None
     if was_running and not force:
         _require_no_outage_without_node(config, name)
-    if not request_stop(Path(config.base, RUN_NAME), name):
+    if not request_node_stop(Path(config.base, RUN_NAME), name):
         raise _no_supervisor_error(config)
     request = Path(config.base, RUN_NAME, name + STOP_SUFFIX)
     timeout_s = 2 * config.timings.shutdown_s + 5
@@ -84,17 +91,17 @@ def start_process(config: Config, name: str, observer: ActionObserver = SILENT_O
     """
     if read_pid(_run_file_path(config, name, ".pid")) is not None:
         observer.notice(f"{name} is already running")
-    elif not request_start(Path(config.base, RUN_NAME), name):
+    elif not request_node_start(Path(config.base, RUN_NAME), name):
         raise _no_supervisor_error(config)
     elif not wait_until(_run_file_path(config, name, READY_SUFFIX).exists, _START_TIMEOUT_S):
         log = config.log_file(name)
         raise Unavailable(
             "NotReady", f"{name} is not ready after {_START_TIMEOUT_S:.0f} s: {last_logged_error(log) or f'see {log}'}"
         )
-    _check_drive(config, name)
+    _require_writable_drive(config, name)
 
 
-def _check_drive(config: Config, name: str) -> None:
+def _require_writable_drive(config: Config, name: str) -> None:
     """Check in the cluster status that the node's drive is writable. Raises Unavailable (DiskFailed) if it is not."""
 
     def has_reported() -> bool:
@@ -146,7 +153,9 @@ def _require_no_outage_without_node(config: Config, name: str) -> None:
 
 
 def _fetch_status(config: Config) -> StatusFacts:
-    with Client(find_access(config.base, None, operator=True), timeout_s=_STATUS_TIMEOUT_S, attempts=1) as client:
+    with Client(
+        find_connection_settings(config.base, None, operator=True), timeout_s=_STATUS_TIMEOUT_S, attempts=1
+    ) as client:
         return decode(client.call("GET", "/status"), StatusFacts)
 
 
@@ -212,7 +221,7 @@ def _erasure_coded_read_outage_reason(facts: StatusFacts, zones: Zones, down_dae
     is_moving = facts.repair is not None and facts.repair.step != "done"
     for coding, disks in codings:
         if (
-            zones.fragments_max(coding, [name.encode() for name in down_daemons if is_moving or name in disks])
+            zones.storable_fragments_max(coding, [name.encode() for name in down_daemons if is_moving or name in disks])
             > coding.m
         ):
             return (

@@ -12,14 +12,14 @@ import trio
 
 from api.host.session import run_with_admin
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
-from api.operator.admin.disks.movement import estimate_drain
+from api.operator.admin.disks.movement import estimate_drain_movement
 from api.operator.admin.disks.replace import (
     DiskReplacementPlan,
-    apply_replacement,
-    complete_replacement,
+    apply_disk_replacement,
     current_disk_id,
-    describe_loss,
-    plan_replacement,
+    describe_objects_at_risk,
+    finish_interrupted_replacement,
+    plan_disk_replacement,
 )
 from chunkd.prepare import prepare_replacement
 from cluster.config import ChunkdConfig, Config, check_folder_available
@@ -27,7 +27,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.local.hints import status_command, stop_process_command
 from cluster.local.hosts import local_nodes_only
 from cluster.local.sudo import give_drive_to_owner
-from cluster.local.supervisor import RUN_NAME, request_start
+from cluster.local.supervisor import RUN_NAME, request_node_start
 from cluster.process import read_pid
 from cluster.text import plural
 
@@ -62,19 +62,19 @@ def replace_disk(
     check_folder_available(node)
     if not plan and node in local_nodes_only(config).chunkd and read_pid(pid_file(config, node)) is None:
         give_drive_to_owner(config.path(node.directory))
-    started = not plan and _request_start_if_stopped(config, node)
+    started = not plan and _start_daemon_if_stopped(config, node)
 
     async def make_plan(admin: Admin) -> DiskReplacementPlan:
         # An interrupted earlier command may have started the daemon.
         if started or read_pid(pid_file(config, node)) is not None:
-            await wait_started(partial(admin.nodes.wait_for_first_status, name), pid_file(config, node))
-        planned = await plan_replacement(admin, node, disk_id)
+            await wait_for_daemon_start(partial(admin.nodes.wait_for_first_status, name), pid_file(config, node))
+        planned = await plan_disk_replacement(admin, node, disk_id)
         if planned.found == planned.old.disk_id and not (plan or started or lose_chunks):
-            await complete_replacement(admin, node)
+            await finish_interrupted_replacement(admin, node)
         return planned
 
     planned = run_with_admin(config, make_plan)
-    observer.warn(planned)
+    observer.warn_about_plan(planned)
     if plan:
         for line in _describe_replacement(planned, config).splitlines():
             observer.result_line(line)
@@ -92,16 +92,16 @@ def replace_disk(
     # The risk of losing chunks must be checked before the folder is formatted.
     planned.raise_if_risky(accepted=lose_chunks)
     if planned.risk is not None:
-        observer.notice(f"{describe_loss(planned.report)}; they are lost together with the old disk")
+        observer.notice(f"{describe_objects_at_risk(planned.report)}; they are lost together with the old disk")
     if planned.found is None:
-        _format_and_start(config, node)
+        _format_disk_and_start_daemon(config, node)
 
     async def act(admin: Admin) -> bytes:
         with trio.move_on_after(START_TIMEOUT_S):
             await admin.nodes.wait_for_first_status(name)
         if (found := current_disk_id(admin, name)) is None:
             raise Unavailable("NotStarted", f"the new disk was created; start {name}, and run this command again")
-        await apply_replacement(admin, planned, found, lose_chunks=lose_chunks)
+        await apply_disk_replacement(admin, planned, found, lose_chunks=lose_chunks)
         return found
 
     observer.result_line(
@@ -124,17 +124,17 @@ def pid_file(config: Config, node: ChunkdConfig) -> Path:
     return config.path(config.run) / f"{node.name}.pid"
 
 
-def _request_start_if_stopped(config: Config, node: ChunkdConfig) -> bool:
+def _start_daemon_if_stopped(config: Config, node: ChunkdConfig) -> bool:
     """Ask the supervisor to start the daemon unless it is running, because the old disk may have been mounted again.
 
     Returns whether a supervisor received the request.
     """
     if read_pid(pid_file(config, node)) is not None:
         return False
-    return request_start(Path(config.base, RUN_NAME), node.name)
+    return request_node_start(Path(config.base, RUN_NAME), node.name)
 
 
-async def wait_started(wait_for_response: Callable[[], Awaitable[object]], pid: Path) -> None:
+async def wait_for_daemon_start(wait_for_response: Callable[[], Awaitable[object]], pid: Path) -> None:
     """Wait until a starting daemon responds or exits. A daemon exits if its disk is missing, for example."""
     async with trio.open_nursery() as nursery:
 
@@ -157,7 +157,7 @@ def _describe_replacement(plan: DiskReplacementPlan, config: Config) -> str:
     name, old = plan.old.node, plan.old.disk_id
     if plan.found == old:
         return f"{name} runs on its disk {old.hex()}, and nothing needs to be replaced"
-    moved = run_with_admin(config, lambda admin: estimate_drain(admin, old))
+    moved = run_with_admin(config, lambda admin: estimate_drain_movement(admin, old))
     text = f"{name} would get a new disk in place of {old.hex()}; {moved.describe(config)}"
     lost = plan.report.objects_missing
     return (
@@ -167,7 +167,7 @@ def _describe_replacement(plan: DiskReplacementPlan, config: Config) -> str:
     )
 
 
-def _format_and_start(config: Config, node: ChunkdConfig) -> None:
+def _format_disk_and_start_daemon(config: Config, node: ChunkdConfig) -> None:
     """Format the folder as a new disk, and start the daemon.
 
     Raises Refused: OtherHost if the daemon belongs to another host, and PrepareFailed if the folder cannot be
@@ -184,4 +184,4 @@ def _format_and_start(config: Config, node: ChunkdConfig) -> None:
         prepare_replacement(config, node)
     except (Refused, OSError) as error:
         raise Refused("PrepareFailed", f"could not create a new disk for {node.name}: {error}") from error
-    request_start(Path(config.base, RUN_NAME), node.name)
+    request_node_start(Path(config.base, RUN_NAME), node.name)

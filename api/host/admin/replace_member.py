@@ -4,19 +4,24 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from api.host.session import run_with_members
-from api.host.sharing import certify_node
+from api.host.sharing import create_node_certificate
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver
 from cluster.config import MEMBER, Config, MemberConfig, TcpAddress, check_folder_available
 from cluster.errors import Refused, Unavailable
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
-from cluster.local.sections import write_members
+from cluster.local.sections import write_member_sections
 from cluster.local.sudo import give_drive_to_owner
 from cluster.text import plural
 from metaraft.members.folders import create_successor_folder, read_folder_incarnation
 from metaraft.members.operator import MembershipClient, describe_unresponsive_members, find_member_config
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import ReplacementPlan, create_plan, lock_replacement, read_plan
+from metaraft.members.replacement_state import (
+    ReplacementPlan,
+    create_replacement_plan,
+    lock_replacement,
+    read_replacement_plan,
+)
 from metaraft.protocol.addresses import (
     config_with_membership,
     dial_address,
@@ -62,7 +67,7 @@ def replace_member(
     if not other_host:
         give_drive_to_owner(config.path(node.directory))
     with lock_replacement(config, node):
-        _confirm_and_replace(config, node, address, observer, other_host=other_host, new_successor=new_successor)
+        _confirm_and_replace_member(config, node, address, observer, other_host=other_host, new_successor=new_successor)
 
 
 def prepare_member(config: Config, name: str, incarnation: str, listen: str = "") -> Path:
@@ -85,13 +90,13 @@ def prepare_member(config: Config, name: str, incarnation: str, listen: str = ""
         if assigned is None:
             raise _member_removed_error(node)
         _require_expected_incarnation(node, incarnation, assigned)
-        write_members(config.base, operator.config)
+        write_member_sections(config.base, operator.config)
         return assigned
 
     with lock_replacement(config, node):
         is_new = read_folder_incarnation(config.path(node.directory)) != incarnation
-        if is_new and run_with_members(config, act).joining and uses_tcp(config):
-            certify_node(config, name, MEMBER)
+        if is_new and run_with_members(config, act).joining and any_node_uses_tcp(config):
+            create_node_certificate(config, name, MEMBER)
         create_successor_folder(config, node, incarnation, listen=listen)
     return config.path(node.directory)
 
@@ -120,10 +125,10 @@ def _find_member_config(config: Config, name: str) -> MemberConfig:
     return find_member_config(config_with_membership(config, load_cached_membership(config)), name)
 
 
-def _confirm_and_replace(
+def _confirm_and_replace_member(
     config: Config, node: MemberConfig, address: str, observer: ActionObserver, *, other_host: bool, new_successor: bool
 ) -> None:
-    found = read_plan(config, node)
+    found = read_replacement_plan(config, node)
     plan = None if new_successor else found
     if plan is not None and (address not in ("", plan.address) or other_host != plan.other_host):
         raise Refused(
@@ -139,7 +144,7 @@ def _confirm_and_replace(
             raise _member_removed_error(node)
         if not address and plan is None:
             _require_local_address(config, node, leader.in_force)
-        _require_quorum_without(config_with_membership(config, leader.in_force), leader, node)
+        _require_quorum_without_member(config_with_membership(config, leader.in_force), leader, node)
         return leader.in_force
 
     membership = run_with_members(config, read)
@@ -149,7 +154,7 @@ def _confirm_and_replace(
     if new_successor and found is not None:
         observer.notice(f"  the abandoned replacement {found.successor} is also excluded from the cluster")
     observer.confirm()
-    made = plan or create_plan(config, node, address=address, other_host=other_host)
+    made = plan or create_replacement_plan(config, node, address=address, other_host=other_host)
     run_with_members(config, lambda operator: MemberReplacement(operator, node, made, observer.notice).run())
 
 
@@ -176,7 +181,7 @@ def _require_local_address(config: Config, node: MemberConfig, membership: Membe
         )
 
 
-def _require_quorum_without(config: Config, leader: MembersResponse, node: MemberConfig) -> None:
+def _require_quorum_without_member(config: Config, leader: MembersResponse, node: MemberConfig) -> None:
     """Check that the other voters can form a majority without `node`. Raises Refused (CostsQuorum) otherwise.
 
     The leader checks this too, but only after the user has confirmed.

@@ -23,22 +23,22 @@ from pathlib import Path
 
 import msgspec
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
 from api.core.data.coding.bucket_schemes import (
     buckets_by_scheme,
     disk_bytes_per_byte,
-    has_explicit_scheme,
-    parse_scheme,
+    has_owner_chosen_scheme,
+    parse_storage_scheme,
     tolerated_disk_losses,
 )
 from api.host.admin.disks import NewDiskOptions, add_daemon, adopt_old_cluster_disk, change_disk
 from api.host.admin.voters import add_member, remove_member
 from api.host.background import wait_until
-from api.host.new_node import free_addresses
+from api.host.new_node import choose_free_node_addresses
 from api.host.restarts import RestartWaiter
 from api.host.session import run_with_admin, run_with_members
-from api.host.sharing import ChangePublisher, certify_node
+from api.host.sharing import ChangePublisher, create_node_certificate
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
 from api.operator.admin.disks.remove import DiskRemovalPlan, plan_removal
 from api.operator.admin.schema import DiskDrain, DiskRemoval
@@ -46,7 +46,7 @@ from api.operator.schema import StatusFacts
 from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import FILE_NAME, MEMBER, PLAN_SUFFIX, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import status_command
 from cluster.local.hosts import is_reachable_by_other_hosts
@@ -54,13 +54,13 @@ from cluster.local.server_layout import (
     MEMBERS,
     ServerLayout,
     change_layout,
-    configured_scheme,
-    default_scheme_for,
+    configured_redundancy_scheme,
+    default_redundancy_for_drives,
     parity_fragments_of,
     read_layout,
-    settings_for_scheme,
+    settings_for_redundancy_scheme,
 )
-from cluster.local.supervisor import supervisor_pid, wait_until_saved_to_drives
+from cluster.local.supervisor import supervisor_pid, wait_until_host_files_saved
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import human_bytes, plural
 from cluster.work_folder import ServerFolder, server_folders
@@ -93,15 +93,15 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
         config,
         lambda old: replace(old, is_changing=True, retired=tuple(one for one in old.retired if Path(one) not in new)),
     )
-    wait_until_saved_to_drives(Path(config.base))
+    wait_until_host_files_saved(Path(config.base))
     for folder in new:
         add_server_folder(_reload_config(config), folder)
     _register_pending_disks(_reload_config(config))
     # Once the configuration is stored, the supervisor lists the new folders.
-    wait_until_saved_to_drives(Path(config.base))
+    wait_until_host_files_saved(Path(config.base))
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
     if not is_reachable_by_other_hosts(config):
-        _adjust_members(config, staying, layout.leaving)
+        _adjust_member_count(config, staying, layout.leaving)
         _update_default_scheme(_reload_config(config), len(staying))
     config = _reload_config(config)
     if wait_until(
@@ -117,20 +117,24 @@ def upgrade_restored_buckets(config: Config) -> str:
     The steward rewrites the objects afterwards. Returns a description of the default if it has changed, or else "".
     """
     layout, drives = read_layout(config), len(config.chunkd)
-    if not layout.has_automatic_scheme(config) or layout.drives >= drives:
+    if not layout.has_automatic_redundancy(config) or layout.drives >= drives:
         return ""
     _update_default_scheme(config, drives)
     config = _reload_config(config)
-    _administer_quietly(config, partial(_convert_buckets_to_default, read_layout(config), drives))
+    _run_admin_action_quietly(config, partial(_convert_buckets_to_default, read_layout(config), drives))
     change_layout(config, partial(_layout_after_reshape, config, drives, ()))
-    return "" if configured_scheme(config) == layout.automatic[0] else _describe_scheme(configured_scheme(config))
+    return (
+        ""
+        if configured_redundancy_scheme(config) == layout.automatic[0]
+        else _describe_scheme(configured_redundancy_scheme(config))
+    )
 
 
 def add_server_folder(config: Config, folder: Path, observer: ActionObserver = SILENT_OBSERVER) -> None:
     """Add a disk in one of the server's folders. If the folder already contains a disk, that disk is reused."""
     adopt_old_cluster_disk(config, folder, observer, plan=False, discard_newer=False)
     taken = {node.name for node in config.nodes} | {
-        disk.node for disk in _administer_quietly(config, Admin.read_space).disks
+        disk.node for disk in _run_admin_action_quietly(config, Admin.read_space).disks
     }
     fresh = (name for number in count(1) if (name := f"chunk-{number}") not in taken)
     name = next((one.name for one in sorted(folder.glob("chunk-*/")) if not one.suffix), None) or next(fresh)
@@ -154,7 +158,7 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
         )
         raise Refused("UnknownNode", f"{folder} is not a directory that can be removed from the server: {advice}")
     if found is not None and not {*found.nodes} & {*layout.leaving}:
-        _begin_removal(config, found, observer, request)
+        _begin_folder_removal(config, found, observer, request)
     if request.plan:
         return
     if read_layout(config).leaving:
@@ -168,27 +172,29 @@ def remove_server_folder(config: Config, folder: Path, observer: ActionObserver,
 
     shown: list[str] = []
     while not wait_until(is_finished, PROGRESS_INTERVAL_S if shown else POLL_S, pause_s=POLL_S / 4):
-        before, shown = shown, _read_progress(config) or shown
+        before, shown = shown, _read_removal_progress(config) or shown
         for line in (line for line in shown if line not in before):
             observer.notice(line)
     if supervisor_pid(Path(config.base)) is None:
         raise Unavailable(
             "NotRunning", "the server has stopped; start it again with this folder, and the removal continues"
         )
-    wait_until_saved_to_drives(Path(config.base))
+    wait_until_host_files_saved(Path(config.base))
     observer.result_line(
         f"{folder} is taken out of the server: unmount it, and remove it from the command line. "
         "It still contains the cluster's keys"
     )
 
 
-def _read_progress(config: Config) -> list[str]:
+def _read_removal_progress(config: Config) -> list[str]:
     """Return the status lines about the removal of a folder, including any problem that blocks it.
 
     The list is empty if the status is unavailable.
     """
     try:
-        with Client(local_root_access(config, read_endpoints(Path(config.base)).operator), attempts=1) as client:
+        with Client(
+            local_root_connection_settings(config, read_endpoints(Path(config.base)).operator), attempts=1
+        ) as client:
             facts = decode(client.call("GET", "/status"), StatusFacts)
     except TrilithError:
         return []
@@ -202,7 +208,7 @@ def _read_progress(config: Config) -> list[str]:
     return [*lines, *(f"{plural(chunks, 'chunk is', 'chunks are')} left on {name}" for name, chunks in left)]
 
 
-def _begin_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
+def _begin_folder_removal(config: Config, folder: ServerFolder, observer: ActionObserver, request: DiskRemoval) -> None:
     layout, drives = read_layout(config), len(_remaining_folders(config, folder.nodes))
     if is_reachable_by_other_hosts(config):
         raise Refused("CannotDrain", "this cluster is open to other hosts, so drain and remove its disks by name")
@@ -214,9 +220,9 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: ActionObserve
             else "the server would have no other folder left",
         )
     disks = [node.name for node in config.chunkd if node.name in folder.nodes]
-    for line in _administer_quietly(config, partial(_plan_shrink, layout, drives, disks)):
+    for line in _run_admin_action_quietly(config, partial(_describe_server_shrink, layout, drives, disks)):
         observer.result_line(line)
-    removals = [_administer_quietly(config, partial(plan_removal, name=name)) for name in disks]
+    removals = [_run_admin_action_quietly(config, partial(plan_removal, name=name)) for name in disks]
     for lost in (one for one in removals if not one.serves):
         lost.raise_if_risky(accepted=request.lose_chunks)
     if request.plan:
@@ -225,19 +231,21 @@ def _begin_removal(config: Config, folder: ServerFolder, observer: ActionObserve
         observer.confirm()
     retired = (*layout.retired, folder.path)
     change_layout(config, lambda old: replace(old, is_changing=True, leaving=folder.nodes, retired=retired))
-    wait_until_saved_to_drives(Path(config.base))
+    wait_until_host_files_saved(Path(config.base))
     for lost in (one for one in removals if request.lose_chunks and not one.serves):
         change_disk(config, lost.name, request)
 
 
-async def _plan_shrink(layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin) -> list[str]:
+async def _describe_server_shrink(
+    layout: ServerLayout, drives: int, leaving: Collection[str], admin: Admin
+) -> list[str]:
     """Return lines that describe how the server changes when it shrinks to `drives` drives.
 
     Raises Refused (CannotDrain) if its objects do not fit on the remaining drives.
     """
     config = admin.config
     default, changed, needed = _default_scheme_for_drives(config, layout, drives), 0, 0.0
-    if default != "auto" and parse_scheme(default).disks > drives:
+    if default != "auto" and parse_storage_scheme(default).disks > drives:
         raise Refused(
             "CannotDrain",
             f"new buckets are configured to use {_describe_scheme(default)}, "
@@ -247,8 +255,11 @@ async def _plan_shrink(layout: ServerLayout, drives: int, leaving: Collection[st
         for name in names:
             found, after = await admin.meta.read(GetBucket(name)), scheme
             if scheme.disks > drives:
-                changed, after = changed + 1, parse_scheme(default_scheme_for(drives) if default == "auto" else default)
-                if await has_explicit_scheme(admin.meta, name) or not layout.has_automatic_scheme(config):
+                changed, after = (
+                    changed + 1,
+                    parse_storage_scheme(default_redundancy_for_drives(drives) if default == "auto" else default),
+                )
+                if await has_owner_chosen_scheme(admin.meta, name) or not layout.has_automatic_redundancy(config):
                     advice = f"Give it fewer copies or fragments first: `trilith bucket set {name}`"
                     raise Refused("CannotDrain", f"the bucket {name} is set to need {scheme.disks} drives. {advice}")
                 if found.bucket.lock is not None and after.disks == 1:
@@ -276,7 +287,7 @@ def _remaining_folders(config: Config, leaving: Collection[str]) -> list[ServerF
 
 def _register_pending_disks(config: Config) -> None:
     """Register the disks whose addition was interrupted after their section was written to cluster.toml."""
-    known = {disk.node for disk in _administer_quietly(config, Admin.read_space).disks}
+    known = {disk.node for disk in _run_admin_action_quietly(config, Admin.read_space).disks}
     for node in (one for one in config.chunkd if one.name not in known and not is_reachable_by_other_hosts(config)):
         add_daemon(config, NewDiskOptions(node.name))
 
@@ -284,7 +295,7 @@ def _register_pending_disks(config: Config) -> None:
 # ---- members
 
 
-def _adjust_members(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
+def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
     """Add or remove members so that three folders have one member each, or one folder if the server has fewer than
     three.
 
@@ -314,11 +325,11 @@ def _adjust_members(config: Config, staying: Sequence[ServerFolder], leaving: Co
 def _add_member(config: Config, folder: Path, name: str) -> str:
     """Add a member in a folder, or resume adding the member `name`. Returns the member's name."""
     name = name or next_member_name(config, run_with_members(config, MembershipClient.wait_for_leader).in_force)
-    if uses_tcp(config):
-        certify_node(config, name, MEMBER)
+    if any_node_uses_tcp(config):
+        create_node_certificate(config, name, MEMBER)
     listen = next((node.listen for node in config.member if node.name == name), "")
-    add_member(config, name, listen or free_addresses(config, name)[0], folder=folder)
-    wait_until_saved_to_drives(Path(config.base))
+    add_member(config, name, listen or choose_free_node_addresses(config, name)[0], folder=folder)
+    wait_until_host_files_saved(Path(config.base))
     return name
 
 
@@ -334,10 +345,10 @@ def _remove_members(config: Config, kept: Collection[str], staying: Sequence[Ser
         if node.name not in kept:
             remove_member(_reload_config(config), node.name)
             if node.name in working:
-                _delete_when_unused(config.path(node.directory))
+                _delete_folder_when_unused(config.path(node.directory))
 
 
-def _delete_when_unused(folder: Path) -> None:
+def _delete_folder_when_unused(folder: Path) -> None:
     def delete() -> bool:
         if (lock := lock_journal(folder)) is not None:
             with lock:
@@ -351,22 +362,29 @@ def _delete_when_unused(folder: Path) -> None:
 
 
 def _default_scheme_for_drives(config: Config, layout: ServerLayout, drives: int) -> str:
-    default = configured_scheme(config)
-    return default_scheme_for(drives, parity_fragments_of(default)) if layout.has_automatic_scheme(config) else default
+    default = configured_redundancy_scheme(config)
+    return (
+        default_redundancy_for_drives(drives, parity_fragments_of(default))
+        if layout.has_automatic_redundancy(config)
+        else default
+    )
 
 
 def _update_default_scheme(config: Config, drives: int) -> None:
     """Set the default protection of new buckets to suit the number of drives, and wait until all API processes use
     it."""
     layout = read_layout(config)
-    if (default := _default_scheme_for_drives(config, layout, drives)) != configured_scheme(config):
+    if (default := _default_scheme_for_drives(config, layout, drives)) != configured_redundancy_scheme(config):
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
-        wait_until_saved_to_drives(Path(config.base))
+        wait_until_host_files_saved(Path(config.base))
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
         sharing.publish(
-            {SETTING_PREFIX + key: msgspec.json.encode(one) for key, one in settings_for_scheme(default).items()}
+            {
+                SETTING_PREFIX + key: msgspec.json.encode(one)
+                for key, one in settings_for_redundancy_scheme(default).items()
+            }
         )
-        wait_until_saved_to_drives(Path(config.base))
+        wait_until_host_files_saved(Path(config.base))
         sharing.finish(restarts)
 
 
@@ -374,11 +392,11 @@ def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collecti
     """Do the next step in converting the buckets and draining the `leaving` disks. Returns whether everything is
     done."""
     layout = read_layout(config)
-    is_fitted = not layout.has_automatic_scheme(config) or is_reachable_by_other_hosts(config)
-    is_fitted = is_fitted or _administer_quietly(config, partial(_convert_buckets_to_default, layout, drives))
+    is_fitted = not layout.has_automatic_redundancy(config) or is_reachable_by_other_hosts(config)
+    is_fitted = is_fitted or _run_admin_action_quietly(config, partial(_convert_buckets_to_default, layout, drives))
     for name in (node.name for node in _reload_config(config).chunkd if node.name in leaving):
-        planned = _administer_quietly(config, partial(plan_removal, name=name))
-        if planned.serves and not (is_fitted and _ensure_draining_and_check_done(config, planned)):
+        planned = _run_admin_action_quietly(config, partial(plan_removal, name=name))
+        if planned.serves and not (is_fitted and _drain_disk_and_check_done(config, planned)):
             return False
         change_disk(_reload_config(config), name, DiskRemoval())
     return is_fitted
@@ -387,7 +405,10 @@ def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collecti
 async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> bool:
     """Switch the buckets that need it to the default protection. Returns whether all their objects have been
     converted."""
-    default, previous = parse_scheme(configured_scheme(admin.config)), {*map(parse_scheme, layout.automatic)}
+    default, previous = (
+        parse_storage_scheme(configured_redundancy_scheme(admin.config)),
+        {*map(parse_storage_scheme, layout.automatic)},
+    )
 
     def needs_default(scheme: Scheme) -> bool:
         is_weaker = scheme in previous and tolerated_disk_losses(scheme) < tolerated_disk_losses(default)
@@ -396,7 +417,7 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
     buckets = await buckets_by_scheme(admin.meta)
     fitted = [*buckets.get(default, ())]
     for name in (name for scheme in filter(needs_default, buckets) for name in buckets[scheme]):
-        if not await has_explicit_scheme(admin.meta, name):
+        if not await has_owner_chosen_scheme(admin.meta, name):
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
@@ -406,7 +427,7 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)
 
 
-def _ensure_draining_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool:
+def _drain_disk_and_check_done(config: Config, planned: DiskRemovalPlan) -> bool:
     """Return whether a disk is drained, and start draining it if necessary.
 
     The drain is forced, because stripes of the previous erasure coding remain as garbage for an hour and must not block
@@ -422,7 +443,9 @@ def _layout_after_reshape(config: Config, drives: int, handled: tuple[str, ...],
     if layout.leaving != handled:  # the removal of another folder was requested in the meantime
         return layout
     return ServerLayout(
-        drives, (configured_scheme(config),) * layout.has_automatic_scheme(config), retired=layout.retired
+        drives,
+        (configured_redundancy_scheme(config),) * layout.has_automatic_redundancy(config),
+        retired=layout.retired,
     )
 
 
@@ -430,5 +453,5 @@ def _reload_config(config: Config) -> Config:
     return load(Path(config.base, FILE_NAME))
 
 
-def _administer_quietly[T](config: Config, act: Callable[[Admin], Awaitable[T]]) -> T:
+def _run_admin_action_quietly[T](config: Config, act: Callable[[Admin], Awaitable[T]]) -> T:
     return run_with_admin(config, act, quiet=True)

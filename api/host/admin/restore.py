@@ -17,23 +17,23 @@ from typing import NamedTuple
 import msgspec
 
 from api.client.terminal import progress_meter
-from api.core.data.coding.bucket_schemes import disk_bytes_per_byte, parse_scheme
+from api.core.data.coding.bucket_schemes import disk_bytes_per_byte, parse_storage_scheme
 from api.host.admin.reshape import upgrade_restored_buckets
-from api.host.background import start_detached, stop_cluster, wait_until
+from api.host.background import start_supervisor_detached, stop_cluster, wait_until
 from api.host.backup.destination import Destination, RunManifest
 from api.host.backup.fill import RestoredChunks, restore_lost_chunks
 from api.host.backup.locks import Lock
 from api.host.backup.metadata_rows import bucket_erasure_codings, open_backup_rows
-from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch
+from api.host.backup.opening import canonical_destination, open_destination, remove_abandoned_scratch_folders
 from api.host.backup.verify import verify_run_content
 from api.host.backup.verify_metadata import (
     BackupContents,
-    check_named_keys,
     fetch_and_verify_metadata,
     format_run_time,
     print_damage,
     print_lost_access_keys,
     report_lost_objects,
+    require_decryptable_named_keys,
     verify_backup,
 )
 from api.host.foreground import READY_TIMEOUT_S
@@ -51,7 +51,7 @@ from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.api_processes import record_automatic_api_count
 from cluster.local.create import ClusterOptions, RestoreSource, initialize_cluster, require_utf8_path
 from cluster.local.endpoints import ENDPOINTS_FILE
-from cluster.local.owner import act_as_owner
+from cluster.local.owner import act_as_cluster_owner
 from cluster.local.restored import (
     RestoreRecord,
     SnapshotInfo,
@@ -60,16 +60,21 @@ from cluster.local.restored import (
     restored_backup_run,
     unfinished_restore_source,
 )
-from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout, parity_fragments_of
-from cluster.local.services import refuse_outside_sandbox
+from cluster.local.server_layout import (
+    change_layout,
+    default_redundancy_for_drives,
+    infer_server_layout,
+    parity_fragments_of,
+)
+from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.local.setup import decode_host_config_backup
-from cluster.local.sudo import require_access
+from cluster.local.sudo import require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, load_supervisor_config
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.log import log_only_errors
 from cluster.text import human_bytes
-from cluster.work_folder import is_supervised, work_folder_if_running
-from metaraft.backup.backup_file import read_setup
+from cluster.work_folder import has_running_supervisor, work_folder_if_running
+from metaraft.backup.backup_file import read_packed_host_settings
 
 
 class RestoredContent(NamedTuple):
@@ -120,7 +125,7 @@ class FullRestore:
         folder, where = self.folder, shlex.quote(str(self.folder))
         # An earlier attempt may have left temporary files in a parent, if the folder did not exist yet.
         for parent in folder.parents:
-            remove_abandoned_scratch(parent)
+            remove_abandoned_scratch_folders(parent)
         if not (folder / FILE_NAME).exists():
             try:
                 self._create_cluster()
@@ -139,7 +144,7 @@ class FullRestore:
             raise Refused("ClusterExists", f"{folder} has an unfinished restore of the backup run {run}")
         # If the operator has started `trilith server` meanwhile, that server keeps running.
         stops = self.shape.is_server and not (
-            is_supervised(work_folder_if_running(folder)) and (folder / COPY_FILE).exists()
+            has_running_supervisor(work_folder_if_running(folder)) and (folder / COPY_FILE).exists()
         )
         try:
             port = 0 if self.shape.is_server else None
@@ -177,11 +182,11 @@ class FullRestore:
                 self.source, _nearest_existing_folder(self.folder), None, self.key_file, progress
             ) as destination,
         ):
-            run = destination.choose_run(self.run_name)
+            run = destination.choose_backup_run(self.run_name)
             self._require_free_space(run)
             with Lock(destination.store, exclusive=False).held(if_writable=True):
                 file, key_file, found = fetch_and_verify_metadata(destination, run)
-                check_named_keys(found, self.key_file, may_lose=self.lose_encrypted)
+                require_decryptable_named_keys(found, self.key_file, may_lose=self.lose_encrypted)
                 self._verify_backup_content(destination, run, file)
             progress.start("creating the cluster", None)
             with hold_supervisor_lock(self.folder / RUN_NAME):
@@ -192,7 +197,11 @@ class FullRestore:
                 record_restore_source(self.folder, destination.name)
                 facts = RestoreRecord(msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True), (), run.name)
                 origin = RestoreSource(
-                    file, facts, key_file, self.credentials_file, decode_host_config_backup(read_setup(file))
+                    file,
+                    facts,
+                    key_file,
+                    self.credentials_file,
+                    decode_host_config_backup(read_packed_host_settings(file)),
                 )
                 made = initialize_cluster(self.folder, self._options_with_enough_disks(origin), origin)
                 if self.shape.is_server and len(made.chunkd) > 1:
@@ -208,7 +217,7 @@ class FullRestore:
         with open_backup_rows(origin.snapshot) as rows:
             codings = [*bucket_erasure_codings(rows)]
         if origin.setup is not None and "+" in origin.setup.config.coded:
-            codings.append(parse_scheme(origin.setup.config.coded))
+            codings.append(parse_storage_scheme(origin.setup.config.coded))
         return replace(self.shape, chunkds=max([self.shape.chunkds, *(one.disks for one in codings)]))
 
     def _record_previous_drive_count(self, made: Config, previous_drives: int, run: RunManifest) -> None:
@@ -219,10 +228,10 @@ class FullRestore:
         """
         drives = len(self.shape.disks)
         if drives > previous_drives:
-            default = parse_scheme(default_scheme_for(drives, parity_fragments_of(made.coded)))
+            default = parse_storage_scheme(default_redundancy_for_drives(drives, parity_fragments_of(made.coded)))
             # The old chunks also need space during a rewrite.
             if self._free_bytes() > (1 + disk_bytes_per_byte(default)) * run.content_bytes:
-                change_layout(made, lambda _: infer_layout(made, previous_drives))
+                change_layout(made, lambda _: infer_server_layout(made, previous_drives))
 
     def _free_bytes(self) -> int:
         folders = [_nearest_existing_folder(Path(disk)) for disk in self.shape.disks or (self.folder,)]
@@ -283,19 +292,19 @@ def restore_metadata_backup(
                 "ClusterExists", f"{folder} has a cluster already; a backup file can only be restored into a new folder"
             )
         found = verify_backup(path, key_file)
-        check_named_keys(found, key_file, may_lose=lose_encrypted)
+        require_decryptable_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, SnapshotInfo, from_attributes=True)
         origin = RestoreSource(
             path,
             RestoreRecord(snapshot, found.disks),
             key_file,
             credentials_file,
-            decode_host_config_backup(read_setup(path)),
+            decode_host_config_backup(read_packed_host_settings(path)),
         )
         return initialize_cluster(folder, shape, origin), found
 
 
-def adopt_old_disk(
+def adopt_old_disk_after_restore(
     base: Path, folder: Path, name: str | None, owner: str | None
 ) -> tuple[Config, ChunkdConfig, AdoptedDisk]:
     """Add the old disk in `folder` to the stopped, restored cluster in `base`.
@@ -305,9 +314,9 @@ def adopt_old_disk(
     """
     folder = folder.resolve()
     require_utf8_path(folder)
-    act_as_owner(base, starts=True)
-    refuse_outside_sandbox(base, folder)
-    require_access(folder, os.W_OK)
+    act_as_cluster_owner(base, starts=True)
+    refuse_folder_outside_sandbox(base, folder)
+    require_owner_can_access(folder, os.W_OK)
     with hold_supervisor_lock(base / RUN_NAME):
         config = load(base / FILE_NAME)
         found = describe_disk(folder)
@@ -336,7 +345,7 @@ def _ensure_cluster_started(spec: HostSpec) -> None:
     start."""
     try:
         with suppress_refused("AlreadyRunning"):
-            start_detached(spec)
+            start_supervisor_detached(spec)
     except subprocess.CalledProcessError as exited:
         raise Unavailable("NotReady", f"the restored cluster does not start: {exited.output}") from None
     # The supervisor of a killed restore may still be starting.

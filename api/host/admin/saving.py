@@ -8,13 +8,13 @@ from api.client.terminal import print_message
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import operator_identity
-from cluster.local.sudo import as_invoking_user, needs_root_to_write, write_as_root
+from cluster.local.sudo import as_invoking_user, needs_root_to_write, write_file_as_root
 from cluster.log import log_only_errors
 from metaraft.backup.backup_file import Manifest
 from metaraft.backup.save import ProgressListener, save_backup
 
 
-def save_snapshot(
+def save_metadata_snapshot(
     config: Config, file: Path, progress: ProgressMeter, *, replace: bool, records: bool = False
 ) -> Manifest:
     """Save the metadata of the running cluster to a file.
@@ -40,7 +40,7 @@ def save_snapshot(
 
     def export() -> None:
         with draft.open("rb") as content:
-            write_as_root(content, file)
+            write_file_as_root(content, file)
 
     with as_invoking_user():
         file.parent.stat()

@@ -7,25 +7,31 @@ from pathlib import Path
 import msgspec
 
 from api.core.data.nodes import Nodes
-from api.host.new_node import free_addresses
+from api.host.new_node import choose_free_node_addresses
 from api.host.session import run_with_members
-from api.host.sharing import certify_node
+from api.host.sharing import create_node_certificate
 from api.operator.admin.action import SILENT_OBSERVER, ActionObserver, Admin
-from api.operator.admin.hosts.locations import publish_addresses, read_members
+from api.operator.admin.hosts.locations import publish_chunk_daemon_addresses, read_members
 from api.operator.admin.hosts.removal_plan import HostRemovalPlan
 from api.operator.admin.hosts.remove import apply_host_removal, plan_host_removal
 from cluster.config import MEMBER, PLAN_SUFFIX, Config, MemberConfig, TcpAddress
 from cluster.errors import Refused, Unavailable
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.local.hosts import is_this_host
-from cluster.local.sections import write_members
-from cluster.local.supervisor import RUN_NAME, request_removal
+from cluster.local.sections import write_member_sections
+from cluster.local.supervisor import RUN_NAME, request_node_removal
 from cluster.ports import routable_host_of
 from metaraft.members.folders import read_folder_incarnation
 from metaraft.members.operator import MembershipClient, find_member_config
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan, lock_replacement, read_plan
-from metaraft.members.resize import add_learner, next_member_name, promote_joining_members, remove_slot, wait_caught_up
+from metaraft.members.replacement_state import create_replacement_plan, lock_replacement, read_replacement_plan
+from metaraft.members.resize import (
+    add_learner,
+    next_member_name,
+    promote_joining_members,
+    remove_member_slot,
+    wait_until_member_caught_up,
+)
 from metaraft.protocol.addresses import (
     added_member_config,
     config_with_membership,
@@ -43,10 +49,10 @@ def add_next_member(config: Config, address: str, observer: ActionObserver) -> s
     """
     membership = run_with_members(config, MembershipClient.wait_for_leader).in_force
     config = config_with_membership(config, membership)
-    name = _find_interrupted_addition(config, membership) or next_member_name(config, membership)
-    if uses_tcp(config):
-        certify_node(config, name, MEMBER)
-    listen, dial = (address, "") if address else free_addresses(config, name)
+    name = _find_partly_added_member(config, membership) or next_member_name(config, membership)
+    if any_node_uses_tcp(config):
+        create_node_certificate(config, name, MEMBER)
+    listen, dial = (address, "") if address else choose_free_node_addresses(config, name)
     add_member(config, name, dial or listen, observer)
     return name
 
@@ -68,19 +74,19 @@ def add_member(
     if folder is not None:
         node = msgspec.structs.replace(node, directory=str(folder / name))
         members = (*(one for one in config.member if one.name != name), node)
-        founders = tuple(incarnation for _, incarnation in sorted(config.first_incarnations.items()))
+        founders = tuple(incarnation for _, incarnation in sorted(config.founding_member_incarnations.items()))
         config = msgspec.structs.replace(config, member=members, founders=founders)
 
     async def act(operator: MembershipClient) -> None:
         await operator.client.require_level(RESIZE_LEVEL, "Adding a member")
-        membership, plan = (await operator.wait_for_leader()).in_force, read_plan(config, node)
+        membership, plan = (await operator.wait_for_leader()).in_force, read_replacement_plan(config, node)
         if plan is None and not membership.is_assigned(slot, read_folder_incarnation(config.path(node.directory))):
-            _require_free_slot(membership, node)
-            plan = create_plan(config, node, address=address, other_host=False)
+            _require_free_member_slot(membership, node)
+            plan = create_replacement_plan(config, node, address=address, other_host=False)
         if plan is not None:
             await MemberReplacement(operator, node, plan, observer.notice).run()
         observer.notice(describe_voters(operator.config, await promote_joining_members(operator)))
-        write_members(config.base, operator.config)
+        write_member_sections(config.base, operator.config)
 
     with lock_replacement(config, node):
         run_with_members(config, act)
@@ -100,13 +106,13 @@ def remove_member(config: Config, name: str, observer: ActionObserver = SILENT_O
 
     async def act(operator: MembershipClient) -> None:
         node = _find_current_or_removed_member(config, (await operator.wait_for_leader()).in_force, name)
-        observer.notice(describe_voters(operator.config, await remove_slot(operator, node.slot)))
+        observer.notice(describe_voters(operator.config, await remove_member_slot(operator, node.slot)))
         if (folder := config.path(node.directory)).exists():
             observer.notice(f"the folder {folder} can be deleted")
-        write_members(config.base, operator.config)
+        write_member_sections(config.base, operator.config)
 
     run_with_members(config, act)
-    request_removal(Path(config.base, RUN_NAME), name)
+    request_node_removal(Path(config.base, RUN_NAME), name)
 
 
 async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, nodes: Nodes) -> HostRemovalPlan:
@@ -115,7 +121,7 @@ async def plan_removal_of_host(config: Config, host: str, meta: MetaClient, node
     Raises Refused (UnknownHost, HostNeeded, LevelTooLow) if the host cannot be removed.
     """
     admin, members = Admin(config, meta, nodes), await read_members(meta, config)
-    await publish_addresses(meta, config, await admin.read_space())
+    await publish_chunk_daemon_addresses(meta, config, await admin.read_space())
     plan = await plan_host_removal(admin, host, members)
     if plan.members:
         await meta.require_level(RESIZE_LEVEL, "Removing a host with a member")
@@ -150,20 +156,20 @@ async def _hand_over_member(
             # With the maximum number of members, remove the old member first; the other four can still tolerate a
             # failure.
             if len(membership.assignments) >= SLOTS_MAX:
-                membership = await remove_slot(operator, slot)
+                membership = await remove_member_slot(operator, slot)
             successor = slot_of_added_member(next_member_name(operator.config, membership))
             assert successor is not None
             await add_learner(operator, AddLearner(successor, secrets.token_hex(16), str(successor_address)))
         observer.notice(f"copying the metadata to {successor_address.host}")
-        if not await wait_caught_up(operator, successor):
-            await remove_slot(operator, successor)
+        if not await wait_until_member_caught_up(operator, successor):
+            await remove_member_slot(operator, successor)
             raise Unavailable(
                 "NotStarted",
                 f"no new member has started at {successor_address}; run `trilith member add` on that host, "
                 "and then run this command again",
             )
-    observer.notice(f"{name} is removed; {describe_voters(operator.config, await remove_slot(operator, slot))}")
-    write_members(operator.config.base, operator.config)
+    observer.notice(f"{name} is removed; {describe_voters(operator.config, await remove_member_slot(operator, slot))}")
+    write_member_sections(operator.config.base, operator.config)
 
 
 def describe_voters(config: Config, membership: Membership) -> str:
@@ -201,7 +207,7 @@ def _find_current_or_removed_member(config: Config, membership: Membership, name
     return find_member_config(config, name)
 
 
-def _find_interrupted_addition(config: Config, membership: Membership) -> str | None:
+def _find_partly_added_member(config: Config, membership: Membership) -> str | None:
     """Return the name of the member whose addition on this host was interrupted, or None."""
     for plan_file in sorted(Path(config.home).glob(f"meta-*{PLAN_SUFFIX}")):
         slot = slot_of_added_member(plan_file.stem)
@@ -217,7 +223,7 @@ def _find_interrupted_addition(config: Config, membership: Membership) -> str | 
     return None
 
 
-def _require_free_slot(membership: Membership, node: MemberConfig) -> None:
+def _require_free_member_slot(membership: Membership, node: MemberConfig) -> None:
     if node.slot in membership.assignments or node.slot in membership.removed:
         raise Refused("SlotTaken", f"the name {node.name} is taken by a current or removed member")
     if len(membership.assignments) >= SLOTS_MAX:

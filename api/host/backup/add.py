@@ -28,7 +28,7 @@ from api.client.progress import ProgressMeter
 from api.core.events.registry import read_targets
 from api.host.backup.catalog import ChunkCatalog, group_into_packs, pack_name
 from api.host.backup.connection import BlockingClusterConnection, connect
-from api.host.backup.destination import Destination, RunManifest, new_run_name
+from api.host.backup.destination import Destination, RunManifest, new_backup_run_name
 from api.host.backup.locks import Lock
 from api.host.backup.metadata_rows import find_chunk_rows, find_lost_objects, open_backup_rows, referenced_chunks
 from api.host.backup.mounts import record_backup_mount, require_mounted_drive
@@ -40,11 +40,11 @@ from api.host.backup.opening import (
     open_destination,
     scratch_parent_folder,
 )
-from api.host.backup.remove import RunRemovalResult, remove_runs, runs_to_prune
+from api.host.backup.remove import RunRemovalResult, remove_backup_runs, runs_to_prune
 from api.host.backup.repair import BackupScrubber
 from api.host.backup.stores import BucketStore
 from api.host.backup.streams import SortedRecords, map_in_threads, pack_concurrency
-from api.host.backup.verify import report_damage
+from api.host.backup.verify import report_backup_damage
 from api.operator.admin.action import Admin
 from api.steward.backups import host_name
 from api.steward.repair.decoding import read_stripe
@@ -54,8 +54,8 @@ from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
-from cluster.local.sudo import give_folder_to_owner, require_access
-from cluster.process import release_memory, use_single_malloc_arena
+from cluster.local.sudo import give_folder_to_owner, require_owner_can_access
+from cluster.process import release_freed_memory, use_single_malloc_arena
 from cluster.sealing import key_id
 from metaraft.backup.runs import RecordedBackupRun, find_backup_record, run_recorded_backup, wait_for_other_backup
 from metaraft.backup.save import ProgressListener, save_backup
@@ -125,11 +125,11 @@ def add_backup_run(
         if not has_runs:  # validate the destination first, so that a mistyped path is not recorded as a failed backup
             _require_valid_destination(cluster, destination_text)
         with _mark_backup_running(cluster, name, scheduled=scheduled) as record:
-            scratch = _prepare_folders(config, name, has_runs=has_runs, force=force)
+            scratch = _check_drive_and_get_temp_folder(config, name, has_runs=has_runs, force=force)
             opened = partial(open_destination, destination_text, scratch, config, key_file, progress)
             try:
-                with opened() as destination, _with_schedule(cluster, record, schedule, before.schedule):
-                    run, earlier = _write_locked_run(
+                with opened() as destination, _set_schedule_with_rollback(cluster, record, schedule, before.schedule):
+                    run, earlier = _write_run_under_lock(
                         cluster, destination, record, before, read=read, scheduled=scheduled
                     )
             except (TrilithError, OSError) as error:
@@ -137,7 +137,7 @@ def add_backup_run(
                 # replaced.
                 if scheduled and keep and _is_destination_full(name, error):
                     with suppress(TrilithError, OSError), opened() as destination:
-                        remove_runs(
+                        remove_backup_runs(
                             destination, runs_to_prune(destination.list_runs({}), config.cluster_id, max(1, keep - 1))
                         )
                 raise
@@ -176,17 +176,17 @@ def _prune_and_extend_retention(
         try:
             with opened() as destination:
                 try:
-                    removal = remove_runs(
+                    removal = remove_backup_runs(
                         destination, runs_to_prune(destination.list_runs({}), config.cluster_id, keep)
                     )
                 except Corrupt:  # damage in files that this backup run did not read back
-                    report_damage(destination, config)
+                    report_backup_damage(destination, config)
                     raise
         except (TrilithError, OSError) as error:
             failures.append(f"the space of old backup runs was not freed: {error}")
     try:
         with opened() as destination:
-            extend_retention(destination, config.cluster_id)
+            extend_backup_retention(destination, config.cluster_id)
     except (TrilithError, OSError) as error:
         failures.append(
             f"the Object Lock retention was not extended (this needs the permission s3:PutObjectRetention): {error}"
@@ -203,7 +203,7 @@ def _is_destination_full(name: str, error: TrilithError | OSError) -> bool:
 def _require_valid_destination(cluster: BlockingClusterConnection, destination_text: str) -> None:
     if is_bucket_destination(destination_text):
         return
-    require_access(folder := Path(canonical_destination(destination_text)))
+    require_owner_can_access(folder := Path(canonical_destination(destination_text)))
     if not folder.is_dir():
         if any(target.name == destination_text for target in cluster.call(read_targets, cluster.admin.meta)):
             raise Refused(
@@ -215,10 +215,10 @@ def _require_valid_destination(cluster: BlockingClusterConnection, destination_t
             raise Refused("BadDestination", f"{folder if folder.exists() else folder.parent} is not a directory")
 
 
-def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
+def _check_drive_and_get_temp_folder(config: Config, name: str, *, has_runs: bool, force: bool) -> Path:
     """Check the drive of the destination, and return the folder for temporary files."""
     if not is_bucket_destination(name):
-        require_access(Path(name))
+        require_owner_can_access(Path(name))
         if not force:
             require_mounted_drive(config, name, has_runs=has_runs)
         give_folder_to_owner(backup_root_folder(name))
@@ -226,7 +226,7 @@ def _prepare_folders(config: Config, name: str, *, has_runs: bool, force: bool) 
     return scratch_parent_folder(config)
 
 
-def _write_locked_run(
+def _write_run_under_lock(
     cluster: BlockingClusterConnection,
     destination: Destination,
     record: RecordedBackupRun,
@@ -248,7 +248,7 @@ def _write_locked_run(
         run = _write_run_content(cluster, destination, record, repair, read=read)
         cluster.call(record.confirm_chunks_protected_from_gc)
         lock.require_still_held()
-        destination.write_run(run)
+        destination.write_run_manifest(run)
         repair.delete_handled_reports()
     return run, repair.runs
 
@@ -289,7 +289,7 @@ def _mark_backup_running(
 
 
 @contextmanager
-def _with_schedule(
+def _set_schedule_with_rollback(
     cluster: BlockingClusterConnection,
     record: RecordedBackupRun,
     schedule: BackupSchedule | None,
@@ -336,8 +336,8 @@ def _write_run_content(
 ) -> RunManifest:
     """Write the metadata, the chunks and the chunk list of a backup run, and return its manifest, which is not written
     yet."""
-    name, file, admin = new_run_name(), destination.scratch / "metadata", cluster.admin
-    destination.write_previous_keys()
+    name, file, admin = new_backup_run_name(), destination.scratch / "metadata", cluster.admin
+    destination.write_previous_cluster_keys()
     manifest = save_backup(admin.config, admin.nodes.me, file, replace=False, watcher=_MetadataSaveWatcher(destination))
     catalog = ChunkCatalog(destination, writes=True)
     repair.scrub_packs(catalog, manifest.state_time_ms, everything=read)
@@ -345,14 +345,15 @@ def _write_run_content(
         chunks = total = 0
         for _, size in referenced_chunks(rows):
             chunks, total = chunks + 1, total + size
-        stored = catalog.select(chunk_id for chunk_id, _ in referenced_chunks(rows))
+        stored = catalog.select_chunks(chunk_id for chunk_id, _ in referenced_chunks(rows))
         record.progress = BackupProgress(stored.size, total)
         destination.progress.start("sending the content", total - stored.size)
         lost = stored.missing
         for _ in range(2):
             lost = _upload_chunks(cluster, destination, catalog, record, rows, lost)
         catalog.write_index()
-        release_memory()  # the threads that compress the metadata cannot reuse the memory that the pack files used
+        # The threads that compress the metadata cannot reuse the memory that the pack files used.
+        release_freed_memory()
         loss = find_lost_objects(rows, lost, destination.scratch)
         id_parts = destination.write_chunk_ids(name, (chunk_id for chunk_id, _ in referenced_chunks(rows)))
     metadata_parts = destination.write_metadata(name, file)
@@ -388,7 +389,7 @@ def _upload_chunks(
         contents = [
             *zip(
                 (one[0] for one in chunks),
-                cluster.map(partial(_read_from_any_disk, cluster.admin), chunks),
+                cluster.map(partial(_read_chunk_from_any_disk, cluster.admin), chunks),
                 strict=True,
             )
         ]
@@ -424,20 +425,22 @@ async def _wait_for_disks(admin: Admin) -> None:
                 await node.wait_connected()
 
 
-async def _read_from_any_disk(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
+async def _read_chunk_from_any_disk(admin: Admin, schemes: list[ListedChunk]) -> bytearray | None:
     """Read a chunk from the disks that the saved metadata lists for it, or else from any disk. Returns None on failure.
 
     A repair may have moved the chunk since the metadata was saved.
     """
     nodes, timings = admin.nodes, admin.config.timings
-    disks, silent = {node.disk_id: node for node in nodes.responding()}, set[bytes]()
+    disks, silent = {node.disk_id: node for node in nodes.responding_daemons()}, set[bytes]()
     for everywhere, chunk in product((False, True), schemes):
         if chunk.fragments:
             data = await read_stripe(LocatedChunk.of(chunk, {}), disks, timings, silent, everywhere=everywhere)
             if data and (await trio.to_thread.run_sync(compute_id_and_hashes, data))[0] == chunk.chunk_id:
                 return data
         else:
-            sources = nodes.read_candidates((disks.keys() if everywhere else disks.keys() & chunk.holders) - silent)
+            sources = nodes.candidate_daemons_for_read(
+                (disks.keys() if everywhere else disks.keys() & chunk.holders) - silent
+            )
             if data := await read_chunk(chunk, sources, timings, silent.add):
                 return data
     return None
@@ -454,7 +457,7 @@ class _RetentionRecord(msgspec.Struct):
     before_s: float
 
 
-def extend_retention(destination: Destination, cluster_id: str) -> None:
+def extend_backup_retention(destination: Destination, cluster_id: str) -> None:
     """Extend the Object Lock retention of all files that a cluster's newest backup run needs.
 
     The errors of `Destination` and `Lock` propagate.
@@ -474,14 +477,14 @@ def extend_retention(destination: Destination, cluster_id: str) -> None:
         catalog = ChunkCatalog(destination)
 
         def files_needed_by(one: RunManifest) -> set[str]:
-            packs = catalog.select(destination.chunk_ids(one)).by_pack()
+            packs = catalog.select_chunks(destination.chunk_ids(one)).entries_by_pack()
             return {pack_name(entries[0].pack_id) for entries in packs} | {*catalog.index_files, *destination.key_files}
 
         needed, covered, before_s = files_needed_by(run), set[str](), 0.0
         with suppress(Corrupt, Refused, *UNDECODABLE):
             last = msgspec.json.decode(destination.read(_RETENTION_FILE), type=_RetentionRecord)
             if last.retention == wanted:
-                covered, before_s = files_needed_by(destination.read_run(last.run)), last.before_s
+                covered, before_s = files_needed_by(destination.read_run_manifest(last.run)), last.before_s
         due = (
             one.name
             for one in chain.from_iterable(map(store.files, ("keys", "states", "packs", "index")))

@@ -43,7 +43,7 @@ def blob_length(data: memoryview) -> int:
     Raises Corrupt (BackupDamaged) if the header is damaged, and Refused (BackupFormat) if its format is unknown.
     """
     if zlib.crc32(data[: _FIELDS.size]).to_bytes(4) != data[_FIELDS.size : _HEAD_BYTES]:
-        raise damaged_error("the checksum of a header is wrong")
+        raise backup_damaged_error("the checksum of a header is wrong")
     version, *_, size = _FIELDS.unpack_from(data)
     if version != FORMAT:
         raise Refused(
@@ -59,7 +59,7 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
     must be encrypted and is not, and NoClusterKey if its key is not in `keys`.
     """
     if len(blob) != blob_length(blob):
-        raise damaged_error(f"the data has {len(blob)} bytes instead of the expected {blob_length(blob)}")
+        raise backup_damaged_error(f"the data has {len(blob)} bytes instead of the expected {blob_length(blob)}")
     _, is_encrypted, needed, salt, _ = _FIELDS.unpack_from(blob)
     covered = bytes(blob[:_HEAD_BYTES]) + subject.encode()
     if not is_encrypted:
@@ -71,7 +71,7 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
             )
         if _checksum(covered, content := bytes(blob[_HEAD_BYTES:-_TAG_BYTES])) == blob[-_TAG_BYTES:]:
             return content
-        raise damaged_error("its checksum is wrong")
+        raise backup_damaged_error("its checksum is wrong")
     if needed not in keys:
         raise Refused(
             "NoClusterKey", f"it needs the cluster key {needed.hex()}; supply that key with --cluster-key-file"
@@ -79,10 +79,10 @@ def decode(blob: memoryview, subject: str, keys: Mapping[bytes, bytes], *, may_b
     try:
         return _cipher(keys[needed], salt).decrypt(_NONCE, blob[_HEAD_BYTES:], covered)
     except InvalidTag:
-        raise damaged_error("its checksum is wrong") from None
+        raise backup_damaged_error("its checksum is wrong") from None
 
 
-def damaged_error(reason: str) -> Corrupt:
+def backup_damaged_error(reason: str) -> Corrupt:
     return Corrupt("BackupDamaged", reason)
 
 

@@ -76,20 +76,20 @@ class ChunkSelection(NamedTuple):
     size: int
     missing: SortedRecords
 
-    def by_pack(self) -> Iterator[list[IndexEntry]]:
-        return (decode_entries(some) for _, some in groupby(self.entries, lambda record: record[:_PACK_ID_BYTES]))
+    def entries_by_pack(self) -> Iterator[list[IndexEntry]]:
+        return (decode_index_entries(some) for _, some in groupby(self.entries, lambda record: record[:_PACK_ID_BYTES]))
 
 
-def decode_entries(records: Iterable[bytes]) -> list[IndexEntry]:
+def decode_index_entries(records: Iterable[bytes]) -> list[IndexEntry]:
     return [IndexEntry._make(_ENTRY.unpack(record)) for record in records]
 
 
-def _encode_by_chunk_id(entry: IndexEntry) -> bytes:
+def _encode_entry_keyed_by_chunk_id(entry: IndexEntry) -> bytes:
     return entry.chunk_id + _ENTRY.pack(*entry)[:-ID_BYTES]
 
 
 def _pack_id_of_record(record: bytes) -> bytes:
-    """Return the pack id in a record that `_encode_by_chunk_id` has encoded."""
+    """Return the pack id in a record that `_encode_entry_keyed_by_chunk_id` has encoded."""
     return record[ID_BYTES : ID_BYTES + _PACK_ID_BYTES]
 
 
@@ -143,7 +143,7 @@ class ChunkCatalog:
                 self._entries.add(_ENTRY.pack(*entry))
             if writes:
                 self.add_to_index(entries)
-        by_id = (_encode_by_chunk_id(one) for _, _, entries in self.packs() for one in entries)
+        by_id = (_encode_entry_keyed_by_chunk_id(one) for _, _, entries in self.packs() for one in entries)
         self._by_id = SortedRecords(destination.scratch, by_id)
 
     def packs(self) -> Iterator[tuple[bytes, int, list[IndexEntry]]]:
@@ -154,38 +154,46 @@ class ChunkCatalog:
             yield (
                 pack_id,
                 size,
-                [entry for entry in decode_entries(entries.take_with_prefix(pack_id)) if entry.end <= size],
+                [
+                    entry
+                    for entry in decode_index_entries(entries.take_records_with_prefix(pack_id))
+                    if entry.end <= size
+                ],
             )
 
-    def select(self, chunk_ids: Iterable[bytes]) -> ChunkSelection:
+    def select_chunks(self, chunk_ids: Iterable[bytes]) -> ChunkSelection:
         """Look up the chunks with these ids in the backup's index. The ids must be sorted. A chunk that was found to be
         damaged counts as missing."""
         entries, missing = SortedRecords(self._destination.scratch), SortedRecords(self._destination.scratch)
         stored, bad, size = SortedLookup(self._by_id), SortedLookup(self._damaged_records), 0
         for chunk_id in chunk_ids:
-            if (found := stored.take_with_prefix(chunk_id)) and not bad.take_with_prefix(found[-1]):
+            if (found := stored.take_records_with_prefix(chunk_id)) and not bad.take_records_with_prefix(found[-1]):
                 entries.add(found[-1][ID_BYTES:] + chunk_id)
                 size += int.from_bytes(found[-1][-4:])
             else:
                 missing.add(chunk_id)
         return ChunkSelection(entries, size, missing)
 
-    def select_packs(self, is_chosen: Callable[[str], bool]) -> ChunkSelection:
+    def select_chunks_in_packs(self, is_chosen: Callable[[str], bool]) -> ChunkSelection:
         """Select the chunks whose newest copy is in a pack whose name satisfies `is_chosen`."""
         newest = (max(records) for _, records in groupby(self._by_id, lambda record: record[:ID_BYTES]))
-        return self.select(record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_id_of_record(record))))
+        return self.select_chunks(
+            record[:ID_BYTES] for record in newest if is_chosen(pack_name(_pack_id_of_record(record)))
+        )
 
     def make_entry_lookup(self) -> Callable[[bytes], list[IndexEntry]]:
         """Return a thread-safe function that returns all index entries of a chunk, the newest first."""
         find = self._by_id.make_prefix_finder()
-        return lambda chunk_id: decode_entries(record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id)))
+        return lambda chunk_id: decode_index_entries(
+            record[ID_BYTES:] + chunk_id for record in reversed(find(chunk_id))
+        )
 
     def read_chunks(self, entries: Sequence[IndexEntry]) -> list[ChunkContent]:
         """Read several chunks of one pack with one request. `entries` must be sorted by offset. Damaged chunks are left
         out."""
         destination, name, start = self._destination, pack_name(entries[0].pack_id), entries[0].offset
         try:
-            data = memoryview(destination.fetch(name, start, entries[-1].end))
+            data = memoryview(destination.fetch_file_range(name, start, entries[-1].end))
         except Corrupt:
             # Retry each chunk separately, so that a bad sector loses only one chunk.
             is_divisible = len(entries) > 1 and isinstance(destination.store, FolderStore)
@@ -196,7 +204,7 @@ class ChunkCatalog:
             destination.record_damage(name, "has chunks that cannot be read")
         return good
 
-    def find_damaged(self, selection: ChunkSelection, *, skips_archived: bool = False) -> None:
+    def find_damaged_chunks(self, selection: ChunkSelection, *, skips_archived: bool = False) -> None:
         """Read and verify all selected chunks. Later selections report the damaged chunks as missing."""
 
         def damaged_entries(entries: list[IndexEntry]) -> list[IndexEntry]:
@@ -207,8 +215,8 @@ class ChunkCatalog:
             return []
 
         self._destination.progress.start("verifying the content", selection.size)
-        for entry in chain.from_iterable(map_in_threads(damaged_entries, selection.by_pack())):
-            self._damaged_records.add(_encode_by_chunk_id(entry))
+        for entry in chain.from_iterable(map_in_threads(damaged_entries, selection.entries_by_pack())):
+            self._damaged_records.add(_encode_entry_keyed_by_chunk_id(entry))
 
     def damaged_packs(self) -> Iterator[bytes]:
         """Yield the pack id of each chunk that was found to be damaged and has not been uploaded again."""
@@ -216,7 +224,7 @@ class ChunkCatalog:
         return (
             _pack_id_of_record(record)
             for record in self._damaged_records
-            if stored.take_with_prefix(record[:ID_BYTES])[-1:] == [record]
+            if stored.take_records_with_prefix(record[:ID_BYTES])[-1:] == [record]
         )
 
     # ---- writing (thread-safe)
@@ -235,7 +243,7 @@ class ChunkCatalog:
             with self._lock:
                 self.written_bytes += entries[-1].end
                 for entry in entries:
-                    self._by_id.add(_encode_by_chunk_id(entry))
+                    self._by_id.add(_encode_entry_keyed_by_chunk_id(entry))
             self.add_to_index(entries)
 
     def add_to_index(self, entries: Iterable[IndexEntry]) -> None:
@@ -273,7 +281,7 @@ class ChunkCatalog:
     def _scan_pack(self, pack_id: bytes) -> list[IndexEntry]:
         entries, offset = [], 0
         with suppress(Corrupt):  # stop at a damaged header, because the next blob's offset is unknown
-            data = memoryview(self._destination.fetch(pack_name(pack_id)))
+            data = memoryview(self._destination.fetch_file_range(pack_name(pack_id)))
             self._destination.progress.add(len(data))
             while offset < len(data):
                 length = blobs.blob_length(data[offset:])

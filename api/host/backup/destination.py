@@ -89,7 +89,7 @@ class RunManifest(msgspec.Struct, frozen=True, kw_only=True):
         return not (self.lost.objects or self.damage)
 
 
-def new_run_name() -> str:
+def new_backup_run_name() -> str:
     return f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(3)}"
 
 
@@ -121,7 +121,7 @@ class Destination:
         self.lacks_key = False
         self.steps = 0
         self.key_files: set[str] = set()
-        self._read_previous_keys()
+        self._read_previous_cluster_keys()
 
     def count_progress(self) -> None:
         """Count one step of progress for work that does not access the destination."""
@@ -155,7 +155,7 @@ class Destination:
 
     def read(self, name: str) -> bytes:
         """Read a file that consists of one blob, and return the verified content."""
-        if not (data := self.fetch(name)):
+        if not (data := self.fetch_file_range(name)):
             raise self.record_damage(name, "is missing or empty")
         try:
             return self.decode(memoryview(data), name)
@@ -164,7 +164,7 @@ class Destination:
         except Refused as error:
             raise Refused(error.code, f"{name} of {self.name} cannot be read: {error.message}") from error
 
-    def fetch(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
+    def fetch_file_range(self, name: str, start: int = 0, stop: int = FILE_BYTES_MAX) -> bytes:
         """Read a byte range of a file from the store, with one retry.
 
         The file counts as damaged if both reads fail although the store can still list its files.
@@ -188,7 +188,7 @@ class Destination:
 
     # ---- keys
 
-    def _read_previous_keys(self) -> None:
+    def _read_previous_cluster_keys(self) -> None:
         untried = {file.name for file in self.store.files("keys")}
         while names := {name for name in untried if name.startswith(tuple(f"keys/{one.hex()}" for one in self.keys))}:
             untried -= names
@@ -198,7 +198,7 @@ class Destination:
                     self.keys[key_id(key)] = key
                     self.key_files.add(name)
 
-    def write_previous_keys(self) -> None:
+    def write_previous_cluster_keys(self) -> None:
         """Store the previous cluster keys encrypted under the current key, so that the current key can restore all
         runs.
 
@@ -215,7 +215,7 @@ class Destination:
             if name not in self.key_files and (is_needed or name in self.damaged):
                 self.write(name, previous, new)
 
-    def keys_for_run(self, run: RunManifest) -> ClusterKeys | None:
+    def cluster_keys_for_run(self, run: RunManifest) -> ClusterKeys | None:
         """Return the given cluster keys, plus the previous keys that are needed to decrypt the secrets in a run's
         metadata."""
         if (own := self.own_keys) is None:
@@ -229,7 +229,7 @@ class Destination:
     def run_names(self) -> list[str]:
         return sorted(filter(RUN_NAME.fullmatch, (one.name.removeprefix("runs/") for one in self.store.files("runs"))))
 
-    def read_run(self, name: str) -> RunManifest:
+    def read_run_manifest(self, name: str) -> RunManifest:
         try:
             return msgspec.json.decode(self.read(f"runs/{name}"), type=RunManifest)
         except UNDECODABLE as error:
@@ -243,7 +243,7 @@ class Destination:
 
         def read(name: str) -> RunManifest | None:
             try:
-                return self.read_run(name)
+                return self.read_run_manifest(name)
             except (Corrupt, Refused) as error:
                 if unreadable is None:
                     raise
@@ -253,12 +253,12 @@ class Destination:
         found = filter(None, map_in_threads(read, self.run_names()))
         return sorted(found, key=lambda run: (run.metadata.state_time_ms, run.metadata.index))
 
-    def choose_run(self, name: str | None) -> RunManifest:
+    def choose_backup_run(self, name: str | None) -> RunManifest:
         """Return the backup run with this name, or the newest run if `name` is None. Raises Refused (NoSuchRun) if
         there is none."""
         if name is not None:
-            self.require_runs([name])
-            return self.read_run(name)
+            self.require_runs_exist([name])
+            return self.read_run_manifest(name)
         unreadable: dict[str, Corrupt | Refused] = {}
         runs = self.list_runs(unreadable)
         if unreadable and (not runs or max(unreadable)[:-6] >= runs[-1].name[:-6]):
@@ -270,13 +270,13 @@ class Destination:
             raise Refused("NoSuchRun", f"{self.name} has no finished run of a full backup", detail={"status": "404"})
         return runs[-1]
 
-    def require_runs(self, names: Iterable[str]) -> None:
+    def require_runs_exist(self, names: Iterable[str]) -> None:
         """Check that backup runs with these names exist. Raises Refused (NoSuchRun) otherwise."""
         if unknown := sorted({*names} - {*self.run_names()}):
             message = f"{self.name} has no run {unknown[0]}; `trilith backup list` shows its runs"
             raise Refused("NoSuchRun", message, detail={"status": "404"})
 
-    def write_run(self, run: RunManifest) -> None:
+    def write_run_manifest(self, run: RunManifest) -> None:
         self.write(f"runs/{run.name}", msgspec.json.encode(run))
 
     # ---- the metadata and the chunk list of a run

@@ -59,7 +59,7 @@ def restore_lost_chunks(
     """
     with open_destination(source, scratch_parent_folder(config), config, key_file, progress) as destination:
         if not destination.list_runs({}):
-            destination.choose_run(None)  # raises the error that explains why there is no backup run
+            destination.choose_backup_run(None)  # raises the error that explains why there is no backup run
         with Lock(destination.store, exclusive=False).held(if_writable=True), connect(config) as cluster:
             return _restore_from_destination(cluster, destination)
 
@@ -69,11 +69,11 @@ def _restore_from_destination(cluster: BlockingClusterConnection, destination: D
     if not (lost := SortedRecords(destination.scratch, _list_lost_chunks(cluster))):
         return RestoredChunks()
     catalog = ChunkCatalog(destination)
-    selection = catalog.select(lost)
+    selection = catalog.select_chunks(lost)
     done = RestoredChunks(missing=sum(1 for _ in lost))
     destination.progress.start("restoring the content", selection.size)
     for sizes in map_in_threads(
-        lambda entries: store_restored_chunks(cluster, catalog.read_chunks(entries)), selection.by_pack()
+        lambda entries: store_restored_chunks(cluster, catalog.read_chunks(entries)), selection.entries_by_pack()
     ):
         done = RestoredChunks(done.chunks + len(sizes), done.size + sum(sizes), done.missing - len(sizes))
         destination.progress.add(sum(sizes))
@@ -93,12 +93,12 @@ async def _find_unreadable_chunks(admin: Admin, chunks: Sequence[ListedChunk]) -
     for file in (file for chunk in chunks for file in chunk.files):
         for disk_id in file.holders:
             held[disk_id].append(file.chunk_id)
-    wanted = {node: held[node.disk_id] for node in admin.nodes.responding() if node.disk_id in held}
+    wanted = {node: held[node.disk_id] for node in admin.nodes.responding_daemons() if node.disk_id in held}
     found = await find_replicas(wanted, trio.current_time() + admin.config.timings.request_deadline_s)
     return [chunk for chunk in chunks if LocatedChunk.of(chunk, found).confirmed_redundancy().state == "lost"]
 
 
-async def find_lost_among(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
+async def find_lost_chunk_ids(admin: Admin, chunk_ids: Sequence[bytes]) -> set[bytes]:
     """Return the subset of `chunk_ids` that the cluster references but cannot read."""
     return {
         chunk.chunk_id for chunk in await _find_unreadable_chunks(admin, await find_chunks_by_id(admin.meta, chunk_ids))
@@ -137,7 +137,7 @@ async def store_chunk_files(
     Raises Unavailable (TooFewDisks) if no disk accepts one of the files.
     """
     chunk_id, files = chunk
-    usable = {node.disk_id: node for node in admin.nodes.write_candidates(chunk_id, space, scheme.pool)}
+    usable = {node.disk_id: node for node in admin.nodes.candidate_daemons_for_write(chunk_id, space, scheme.pool)}
     holders: list[list[bytes]] = [[] for _ in files]
     reason = "no disk is up"
 
@@ -148,13 +148,13 @@ async def store_chunk_files(
         try:
             await node.put(name, hashes, blocks, tail=tail, seen=space.revision, deadline=deadline, cached=False)
         except TrilithError as error:
-            admin.nodes.back_off(node)
+            admin.nodes.back_off_from_daemon(node)
             usable.pop(node.disk_id, None)
             reason = f"{node.name}: {error.code}: {error.message}"
         else:
             holders[index].append(node.disk_id)
 
-    while puts := _pending_puts(admin.nodes.write_targets(space).zones, scheme, holders, [*usable]):
+    while puts := _pending_chunk_file_writes(admin.nodes.write_targets(space).zones, scheme, holders, [*usable]):
         async with trio.open_nursery() as nursery:
             for index, disk_id in puts:
                 nursery.start_soon(put, index, usable[disk_id])
@@ -167,7 +167,7 @@ async def store_chunk_files(
     return [StoredChunk(file.fragment_id, file.size, some) for file, some in zip(files, acks, strict=True)]
 
 
-def _pending_puts(
+def _pending_chunk_file_writes(
     zones: Zones, scheme: Scheme, holders: list[list[bytes]], usable: list[bytes]
 ) -> list[tuple[int, bytes]]:
     """Return the writes that are still needed for a chunk, as pairs of file index and disk id."""

@@ -71,14 +71,14 @@ class Lock:
         """
         with ExitStack() as flock:
             try:
-                self._begin_acquiring(flock)
+                self._flock_and_write_lock_file(flock)
             except (TrilithError, OSError) as error:
                 if not if_writable or not (isinstance(error, Refused | OSError) or http_status_of(error) == "507"):
                     raise
                 yield self
                 return
             try:
-                self._wait_for_others(flock)
+                self._wait_for_conflicting_locks(flock)
                 with repeat_in_thread(self._renew, _RETRY_S):
                     yield self
             finally:
@@ -90,7 +90,7 @@ class Lock:
         if _now() - self._written_at > EXPIRY_S / 2:
             raise Unavailable("LockExpired", "the lock on the destination was not renewed in time; repeat the command")
 
-    def _begin_acquiring(self, flock: ExitStack) -> None:
+    def _flock_and_write_lock_file(self, flock: ExitStack) -> None:
         """Try to acquire the flock, and write the first lock file under a new name.
 
         If the flock is busy, only the lock files decide who has the lock, because a frozen process keeps its flock
@@ -101,13 +101,13 @@ class Lock:
         self._name = f"locks/{kind}-{self._holder}-{_FLOCK_MARKER * self._has_flock}{token}"
         self._write_lock_file()
 
-    def _next_file(self) -> str:
+    def _next_lock_file_name(self) -> str:
         return f"{self._name}{next(self._numbers):06x}"
 
     def _write_lock_file(self) -> None:
         began = _now()
         # Remember the lock file before writing it, because even a failed write may create it.
-        self._files.append(self._next_file())
+        self._files.append(self._next_lock_file_name())
         self._store.write(self._files[-1], [SPARSE_CONTENT])
         self.require_still_held()
         self._written_at = began
@@ -122,9 +122,9 @@ class Lock:
     def _release(self) -> None:
         files, self._files = self._files, []
         if not all(self._store.delete(name, or_hide=True) for name in files):
-            self._store.write(self._next_file(), [])
+            self._store.write(self._next_lock_file_name(), [])
 
-    def _wait_for_others(self, flock: ExitStack) -> None:
+    def _wait_for_conflicting_locks(self, flock: ExitStack) -> None:
         deadline, pause_s = _now() + ACQUIRE_TIMEOUT_S, 0.2
         while True:
             try:
@@ -135,7 +135,7 @@ class Lock:
             self._release()  # back off, because the other process may be waiting for this one
             flock.close()
             time.sleep(pause_s := min(ACQUIRE_TIMEOUT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
-            self._begin_acquiring(flock)
+            self._flock_and_write_lock_file(flock)
 
     def _check_conflicting_locks(self) -> None:
         locks = defaultdict[str, list[ListedFile]](list)

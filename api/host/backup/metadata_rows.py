@@ -12,9 +12,9 @@ from api.operator.admin.check.trace import listed_version_id
 from chunkd.protocol.chunk_format import ID_BYTES
 from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import ChunkReferences, FindChunks, ListedChunk
-from metaraft.query.chunks import all_references, find_chunks
+from metaraft.query.chunks import all_chunk_references, find_chunks
 from metaraft.rows.lmdb import LmdbReader
-from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, decode_stripe, rows_with_prefix
+from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_stripe, rows_with_prefix, schemes_with_chunk_rows
 from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
@@ -53,7 +53,9 @@ def referenced_chunks(rows: Reader) -> Iterator[tuple[bytes, int]]:
             if row.count:
                 yield key[-ID_BYTES:], row.size
 
-    return (chunk for chunk, _ in groupby(heapq.merge(*map(chunks_of_scheme, chunk_schemes(rows, DEFAULT_SPACE)))))
+    return (
+        chunk for chunk, _ in groupby(heapq.merge(*map(chunks_of_scheme, schemes_with_chunk_rows(rows, DEFAULT_SPACE))))
+    )
 
 
 def bucket_erasure_codings(rows: Reader) -> set[Scheme]:
@@ -81,7 +83,7 @@ def find_lost_objects(rows: Reader, missing: SortedRecords, scratch: Path) -> Lo
             uses.add(chunk_id + number.to_bytes(8))
     is_missing, numbers, chunks = SortedLookup(missing), SortedRecords(scratch), 0
     for chunk_id, records in groupby(uses, lambda record: record[:ID_BYTES]):
-        if is_missing.take_with_prefix(chunk_id):
+        if is_missing.take_records_with_prefix(chunk_id):
             chunks += 1
             for record in records:
                 numbers.add(record[ID_BYTES:])
@@ -96,4 +98,4 @@ def _references_by_object(rows: Reader) -> Iterator[tuple[tuple[LostObject, int]
     def name(one: ChunkReferences) -> tuple[LostObject, int]:
         return LostObject(one.bucket, one.key, listed_version_id(one), one.upload_id.hex()), one.revision
 
-    return groupby(all_references(rows, DEFAULT_SPACE), name)
+    return groupby(all_chunk_references(rows, DEFAULT_SPACE), name)

@@ -13,7 +13,7 @@ import msgspec
 from api.host.backup.opening import backup_root_folder
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused
-from cluster.volumes import describe_mount, volume_of
+from cluster.volumes import describe_mount, volume_of_folder
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX
 
 _FILE = "backup-mounts.json"
@@ -53,7 +53,7 @@ def _read_recorded_mounts(config: Config) -> dict[str, str]:
 def shares_file_system_with_cluster(config: Config, folder: Path) -> bool:
     """Return whether a folder is on a file system that also stores the cluster's data or metadata."""
     used = [config.home, *(one.directory for one in config.chunkd), *(one.directory for one in config.member)]
-    return volume_of(folder).file_system in {volume_of(config.path(one)).file_system for one in used}
+    return volume_of_folder(folder).file_system in {volume_of_folder(config.path(one)).file_system for one in used}
 
 
 def _dedicated_mount(config: Config, folder: str) -> str:
@@ -62,6 +62,6 @@ def _dedicated_mount(config: Config, folder: str) -> str:
     nearest = next(filter(os.path.isdir, (root, *root.parents)))
     return (
         ""
-        if shares_file_system_with_cluster(config, nearest) or volume_of(nearest) == volume_of(Path("/"))
+        if shares_file_system_with_cluster(config, nearest) or volume_of_folder(nearest) == volume_of_folder(Path("/"))
         else describe_mount(nearest)
     )

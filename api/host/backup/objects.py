@@ -14,9 +14,14 @@ from msgspec.structs import replace
 from api.client.names import Name
 from api.core.data.frames import FrameReader
 from api.core.encryption.cipher import ObjectKey, PartKey, part_numbers_and_sizes
-from api.core.encryption.decryption import inline_content
+from api.core.encryption.decryption import inline_body_plaintext
 from api.core.encryption.sealing import unseal, wrapped_key_associated_data
-from api.core.kms.material import can_decrypt_key, decrypt_credentials, decrypt_key_material, sealing_key_hashes
+from api.core.kms.material import (
+    can_decrypt_key,
+    decrypt_credentials,
+    decrypt_key_material,
+    encrypting_cluster_key_hashes,
+)
 from api.core.kms.object_keys import unwrap_with_customer_key
 from api.core.kms.service import verify_associated_data
 from api.core.kms.vault import Vault
@@ -56,7 +61,7 @@ _ROWS_MAX = 10_000
 _decode = msgspec.msgpack.Decoder(QueryResult).decode
 
 
-class KeyOutcome(NamedTuple):
+class KeyRestoreOutcome(NamedTuple):
     """The outcome of restoring one key.
 
     `versions` versions with a total of `size` bytes were restored, and `left_out` other versions were skipped.
@@ -91,7 +96,7 @@ class BackupKeyring:
         if (encryption := version.encryption) is None:
             return None
         if encryption.mode != "customer":
-            key = ObjectKey(self.unwrap(encryption))
+            key = ObjectKey(self.unwrap_object_key(encryption))
         elif customer_key is None:
             raise Refused(
                 "InvalidRequest",
@@ -102,17 +107,17 @@ class BackupKeyring:
         key.verify_part_list(version)
         return key
 
-    def unwrap(self, encryption: Encryption) -> bytes:
+    def unwrap_object_key(self, encryption: Encryption) -> bytes:
         """Decrypt and return an object key that is wrapped by a named key."""
         wrapped, sealer = encryption.key, self._sealer
         key = find_named_key(self._rows, wrapped.name)
-        if key is None or (version := key.wrapping_version(wrapped)) is None:
+        if key is None or (version := key.version_that_wrapped_key(wrapped)) is None:
             raise Refused(
                 "NoSuchNamedKey",
                 f"the object's encryption key {wrapped.name!r} was removed before this run of the backup",
             )
         if sealer is None or not can_decrypt_key(sealer, key):
-            needed = ", ".join(sealing_key_hashes(key))
+            needed = ", ".join(encrypting_cluster_key_hashes(key))
             raise Refused(
                 "NoClusterKey", f"the object needs the cluster key {needed}; supply that key with --cluster-key-file"
             )
@@ -141,9 +146,9 @@ class BackupKeyring:
 
 
 @contextmanager
-def open_run(destination: Destination, name: str | None) -> Iterator["BackupRunReader"]:
+def open_backup_run(destination: Destination, name: str | None) -> Iterator["BackupRunReader"]:
     """Open the backup run with this name, or the newest run if `name` is None, to read its objects."""
-    run = destination.choose_run(name)
+    run = destination.choose_backup_run(name)
     with tempfile.TemporaryFile(dir=destination.scratch) as file:
         rows = LazyBackupReader(destination, run, file)
         with closing(BackupKeyring(rows, destination.keys.values())) as keys:
@@ -236,7 +241,7 @@ class BackupRunReader:
     def restore_keys(
         self,
         keys: Iterable[list[ListedVersion]],
-        restore_key: Callable[[list[ListedVersion]], KeyOutcome],
+        restore_key: Callable[[list[ListedVersion]], KeyRestoreOutcome],
         threads: int = 0,
     ) -> Extracted:
         """Restore each key by calling `restore_key` in worker threads, and return the totals.
@@ -245,7 +250,7 @@ class BackupRunReader:
         more.
         """
 
-        def attempt(versions: list[ListedVersion]) -> tuple[str, KeyOutcome | Unextracted]:
+        def attempt(versions: list[ListedVersion]) -> tuple[str, KeyRestoreOutcome | Unextracted]:
             key = versions[0].key
             try:
                 return key, restore_key(versions)
@@ -288,9 +293,12 @@ class BackupRunReader:
         """
         key = self.keys.open_object_key(version, customer_key)
         if isinstance(version.body, Inline):
-            yield inline_content(version, version.body, key)
+            yield inline_body_plaintext(version, version.body, key)
         for number, part in self.parts(version):
-            part_key, offset = None if key is None else key.open_part(number, part.size, part.chunks, part.seal).key, 0
+            part_key, offset = (
+                None if key is None else key.decrypt_part_secret(number, part.size, part.chunks, part.seal).key,
+                0,
+            )
             for ref in part.chunks:
                 yield self.read_plaintext(ref, part_key, offset)
                 offset += ref.length
@@ -299,7 +307,7 @@ class BackupRunReader:
         """Return the decrypted and decompressed data of a chunk reference that begins at `offset` within its part."""
         start, stop = wanted = ref.offset, ref.offset + ref.length
         if ref.frames is not None:
-            start, stop = ref.frames.stored_range(*wanted)
+            start, stop = ref.frames.stored_byte_range(*wanted)
         data = self.read_chunk(ref.chunk_id).data[start:stop]
         if key is not None:
             data = key.apply_keystream(offset - ref.offset + start, data)
@@ -307,7 +315,7 @@ class BackupRunReader:
             return data
         frames, pieces = FrameReader(ref.frames, *wanted), []
         frames.feed(data)
-        while frames.has_content:
+        while frames.has_content_to_read:
             pieces.append(frames.read_nowait())
         return b"".join(pieces)
 

@@ -12,12 +12,12 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from api.client.endpoint import require_endpoint, with_environment_keys
+from api.client.endpoint import require_endpoint, settings_with_environment_keys
 from api.client.progress import ProgressMeter
 from api.client.s3 import s3_path
 from api.core.events import senders
 from api.core.events.registry import read_targets
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.host.backup.connection import connect
 from api.host.backup.destination import Destination
 from api.host.backup.stores import BackupStore, BucketStore, FolderStore
@@ -27,8 +27,8 @@ from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS, lock_file
 from cluster.errors import Refused
 from cluster.identity import read_cluster_keys
-from cluster.local.sudo import as_invoking_user, readable_input_path, require_access
-from cluster.outside_proxy import set_proxy
+from cluster.local.sudo import as_invoking_user, readable_input_path, require_owner_can_access
+from cluster.outside_proxy import apply_outbound_config
 from cluster.sealing import ClusterKeys, Sealer
 from metaraft.protocol.targets import Target
 from metaraft.snapshot.snapshot_file import choose_temporary_folder
@@ -98,14 +98,14 @@ def open_destination(
         if is_bucket_destination(name):
             store = stack.enter_context(closing(_open_bucket_store(name, config, keys)))
         else:
-            require_access(backup_root_folder(name))
+            require_owner_can_access(backup_root_folder(name))
         scratch = stack.enter_context(scratch_folder(parent))
         yield Destination(name, store, scratch, *keys, progress=progress or ProgressMeter(None))
 
 
 def _open_bucket_store(name: str, config: Config | None, keys: list[ClusterKeys]) -> BucketStore:
     if config is not None:
-        set_proxy(config.outbound)
+        apply_outbound_config(config.outbound)
     if name.startswith(TARGET_PREFIX):
         if config is None:
             advice = (
@@ -118,7 +118,7 @@ def _open_bucket_store(name: str, config: Config | None, keys: list[ClusterKeys]
             targets = {one.name: one for one in cluster.call(read_targets, cluster.admin.meta) if one.kind == "s3"}
         if (target := targets.get(target_name)) is None:
             raise Refused("NoSuchTarget", f"there is no S3 target {target_name!r}; `trilith target add` adds one")
-        login = unseal_destination(target, Sealer(*keys[0].all))
+        login = decrypt_target_destination(target, Sealer(*keys[0].all))
     elif not keys:
         raise Refused(
             "NoClusterKey",
@@ -140,7 +140,7 @@ def _target_from_environment(endpoint: str, bucket: str) -> tuple[Target, sender
     If the store reports another region, that region is used.
     """
     with as_invoking_user():
-        access = with_environment_keys(endpoint, "a backup at a URL")
+        access = settings_with_environment_keys(endpoint, "a backup at a URL")
         ca = Path(access.ca_file).read_text("ascii", "ignore") if access.ca_file else ""
     login = senders.Destination(endpoint, access.access_key, access.secret_key, ca, session_token=access.session_token)
     region = os.environ.get("AWS_REGION") or os.environ.get("AWS_DEFAULT_REGION", "")
@@ -163,7 +163,7 @@ def scratch_parent_folder(config: Config | None) -> Path:
     )
 
 
-def remove_abandoned_scratch(parent: Path) -> None:
+def remove_abandoned_scratch_folders(parent: Path) -> None:
     """Delete the scratch folders that killed commands have left, because each may contain a copy of the metadata."""
     for lock in parent.glob(f"{_SCRATCH_PREFIX}*/lock"):
         with suppress(OSError):  # skip a folder that is in use or belongs to another user
@@ -176,7 +176,7 @@ def remove_abandoned_scratch(parent: Path) -> None:
 def scratch_folder(parent: Path) -> Iterator[Path]:
     """Create a temporary folder for the duration of the context. If this process is killed, the next call removes
     it."""
-    remove_abandoned_scratch(parent)
+    remove_abandoned_scratch_folders(parent)
     with tempfile.TemporaryDirectory(prefix=_SCRATCH_PREFIX, dir=parent, ignore_cleanup_errors=True) as name:
         descriptor = lock_file(Path(name, "new"))
         try:

@@ -17,7 +17,7 @@ from api.host.backup.catalog import (
     INDEX_PACKS,
     ChunkCatalog,
     IndexEntry,
-    decode_entries,
+    decode_index_entries,
     group_into_packs,
     pack_name,
 )
@@ -52,7 +52,7 @@ def runs_to_prune(runs: Iterable[RunManifest], cluster_id: str, keep: int) -> li
     return [run.name for run in own[:-keep] if run not in intact]
 
 
-def remove_runs(destination: Destination, names: Collection[str]) -> RunRemovalResult:
+def remove_backup_runs(destination: Destination, names: Collection[str]) -> RunRemovalResult:
     """Remove these backup runs, and the leftovers of interrupted commands. The errors of `Destination` and `Lock`
     propagate."""
     with Lock(destination.store, exclusive=True).held() as lock:
@@ -90,7 +90,7 @@ class _SpaceReclaimer:
         for run in self._runs:
             merged = heapq.merge(needed, destination.chunk_ids(run))
             needed = SortedRecords(destination.scratch, (chunk_id for chunk_id, _ in groupby(merged)))
-        live, _, missing = self._catalog.select(needed)
+        live, _, missing = self._catalog.select_chunks(needed)
         self._lacks_chunks = bool(missing)
         destination.progress.start("freeing space", None)
         kept = tuple(f"states/{run.name}." for run in self._runs)
@@ -104,7 +104,7 @@ class _SpaceReclaimer:
             (pack for pack in self._mostly_unreferenced_packs(live) if pack.live), _Pack.live_bytes
         )
         for groups in (dead, sparse):
-            for pack, is_deleted in chain.from_iterable(map_in_threads(self._repack, groups)):
+            for pack, is_deleted in chain.from_iterable(map_in_threads(self._repack_live_chunks, groups)):
                 self._record_deletion(pack.size, is_deleted=is_deleted)
                 if is_deleted:
                     self._deleted.add(pack.pack_id)
@@ -117,11 +117,11 @@ class _SpaceReclaimer:
         for pack_id, size, entries in self._catalog.packs():
             if not entries and self._lacks_chunks:  # keep an unreadable pack, which may contain the missing chunks
                 continue
-            pack = _Pack(pack_id, size, decode_entries(lookup.take_with_prefix(pack_id)))
+            pack = _Pack(pack_id, size, decode_index_entries(lookup.take_records_with_prefix(pack_id)))
             if not pack.live or 2 * pack.live_bytes() < size:
                 yield pack
 
-    def _repack(self, packs: list[_Pack]) -> list[tuple[_Pack, bool]]:
+    def _repack_live_chunks(self, packs: list[_Pack]) -> list[tuple[_Pack, bool]]:
         """Copy the needed chunks of `packs` into new packs, and delete the old packs. A pack with a damaged chunk is
         kept."""
         read = [(pack, self._catalog.read_chunks(pack.live) if pack.live else []) for pack in packs]
@@ -149,7 +149,9 @@ class _SpaceReclaimer:
 
     def _entries_of_remaining_packs(self) -> Iterator[list[IndexEntry]]:
         deleted = SortedLookup(self._deleted)
-        return (entries for pack_id, _, entries in self._catalog.packs() if not deleted.take_with_prefix(pack_id))
+        return (
+            entries for pack_id, _, entries in self._catalog.packs() if not deleted.take_records_with_prefix(pack_id)
+        )
 
     def _delete(self, name: str) -> bool:
         self._lock.require_still_held()

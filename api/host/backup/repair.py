@@ -77,7 +77,9 @@ class BackupScrubber:
         if everything or len(self.suspects) >= _DAMAGED_FILES_MAX:
             shares = 1
         self._length = self._length or -(-_RING_SIZE // max(1, shares))
-        catalog.find_damaged(catalog.select_packs(self._is_due_for_scrub), skips_archived=not everything)
+        catalog.find_damaged_chunks(
+            catalog.select_chunks_in_packs(self._is_due_for_scrub), skips_archived=not everything
+        )
         # Any other pack may need the same unknown cluster key.
         if self._destination.lacks_key and self._length < _RING_SIZE:
             self.scrub_packs(catalog, now_ms, everything=True)
@@ -99,8 +101,10 @@ class BackupScrubber:
         for number, run in enumerate(self.runs):
             is_due = not run.is_intact or run.name in named or self._is_due_for_scrub(run.name)
             with suppress_refused("NoClusterKey", "InvalidObjectState"):  # a lifecycle rule may have archived the files
-                if (is_due or has_news) and (found := self._recheck_run(run, catalog, reads_metadata=is_due)) != run:
-                    destination.write_run(found)
+                if (is_due or has_news) and (
+                    found := self._recheck_earlier_run(run, catalog, reads_metadata=is_due)
+                ) != run:
+                    destination.write_run_manifest(found)
                     self.runs[number] = found
         packs = {*map(pack_name, catalog.damaged_packs())}
         left = packs | {name for name in destination.damaged if not name.startswith(("packs/", "verdicts/"))}
@@ -133,11 +137,11 @@ class BackupScrubber:
     def _is_due_for_scrub(self, name: str) -> bool:
         return name in self.suspects or (zlib.crc32(name.encode()) - self._start) % _RING_SIZE < self._length
 
-    def _recheck_run(self, run: RunManifest, catalog: ChunkCatalog, *, reads_metadata: bool) -> RunManifest:
+    def _recheck_earlier_run(self, run: RunManifest, catalog: ChunkCatalog, *, reads_metadata: bool) -> RunManifest:
         """Check an earlier run, and return its manifest updated with the chunks and files that are now missing."""
         destination, missing = self._destination, None
         with suppress(Corrupt):
-            missing = catalog.select(destination.chunk_ids(run)).missing
+            missing = catalog.select_chunks(destination.chunk_ids(run)).missing
         try:
             if missing is None or run.damage or sum(1 for _ in missing) != run.lost.chunks:
                 destination.fetch_metadata(run, destination.scratch / "metadata")
@@ -147,7 +151,7 @@ class BackupScrubber:
         except Corrupt as error:
             # Drop a permanently lost chunk list from the manifest, or it would stop every later removal from freeing
             # space.
-            has_ids = missing is not None or _may_be_transient(error)
+            has_ids = missing is not None or _may_be_transient_read_error(error)
             return replace(run, damage=error.message, id_parts=run.id_parts if has_ids else 0)
         return run
 
@@ -164,7 +168,7 @@ class BackupScrubber:
                 parts = destination.write_chunk_ids(run.name, (chunk_id for chunk_id, _ in referenced_chunks(rows)))
                 chunks, size = sum(1 for _ in referenced_chunks(rows)), sum(size for _, size in referenced_chunks(rows))
                 run = replace(run, id_parts=len(parts), chunks=chunks, content_bytes=size)
-                missing = catalog.select(chunk_id for chunk_id, _ in referenced_chunks(rows)).missing
+                missing = catalog.select_chunks(chunk_id for chunk_id, _ in referenced_chunks(rows)).missing
             return replace(run, damage="", lost=find_lost_objects(rows, missing, destination.scratch))
 
     def _rebuild_manifest(self, name: str, catalog: ChunkCatalog, cause: Corrupt) -> None:
@@ -179,7 +183,7 @@ class BackupScrubber:
             manifest = read_manifest(file)
         except (Corrupt, Refused) as error:
             is_lost = isinstance(error, Corrupt) or error.code == "NotASnapshot"
-            if is_lost and not _may_be_transient(cause) and not _may_be_transient(error):
+            if is_lost and not _may_be_transient_read_error(cause) and not _may_be_transient_read_error(error):
                 destination.store.delete(f"runs/{name}", or_hide=True)
             return
         run = RunManifest(
@@ -194,10 +198,10 @@ class BackupScrubber:
             cluster_keys=tuple(one.hex() for one in destination.keys),
             lost=LostContent(),
         )
-        destination.write_run(run := self._recompute_manifest(run, catalog, None))
+        destination.write_run_manifest(run := self._recompute_manifest(run, catalog, None))
         self.runs.insert(0, run)
 
 
-def _may_be_transient(error: Corrupt | Refused) -> bool:
+def _may_be_transient_read_error(error: Corrupt | Refused) -> bool:
     """Return whether the store merely failed to read a file, so that the file may still be intact."""
     return "unread" in (error.detail or {})

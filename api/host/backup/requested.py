@@ -15,10 +15,10 @@ import msgspec
 from api.client.names import Name
 from api.host.backup.destination import Destination
 from api.host.backup.locks import Lock
-from api.host.backup.objects import open_run
+from api.host.backup.objects import open_backup_run
 from api.host.backup.opening import backup_root_folder, is_bucket_destination, open_destination, scratch_parent_folder
 from api.host.backup.to_bucket import restore_into_bucket
-from api.host.backup.verify import report_damage
+from api.host.backup.verify import report_backup_damage
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted, SavedObject, SavedRunFacts
 from api.runtime.http.timestamps import iso_time_in_seconds
 from cluster.config import FILE_NAME, Config, load
@@ -37,14 +37,14 @@ def handle_backup_request(config: Config, request: BackupLs | BackupGet) -> Back
                 return _list_backup_page(destination, request)
             with (
                 Lock(destination.store, exclusive=False).held(if_writable=True),
-                open_run(destination, request.run) as saved,
+                open_backup_run(destination, request.run) as saved,
             ):
                 return restore_into_bucket(
                     config, saved, name, request.into or name.bucket, overwrite=request.overwrite
                 )
         finally:
             if destination.damaged:
-                report_damage(destination, config)
+                report_backup_damage(destination, config)
 
 
 def _list_backup_page(destination: Destination, request: BackupLs) -> BackupListing:
@@ -52,7 +52,7 @@ def _list_backup_page(destination: Destination, request: BackupLs) -> BackupList
         SavedRunFacts(one.name, iso_time_in_seconds(one.metadata.state_time_ms), one.is_intact)
         for one in destination.list_runs({})
     ]
-    with open_run(destination, request.run or (runs[-1].name if runs else None)) as saved:
+    with open_backup_run(destination, request.run or (runs[-1].name if runs else None)) as saved:
         if request.bucket:
             entries = saved.objects(Name(request.bucket, request.prefix), "/", request.after)
         else:

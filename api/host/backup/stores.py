@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
-from api.client.s3_writes import lock_from_headers, md5_header, strengthen_lock, unexpired_lock
+from api.client.s3_writes import lock_from_headers, md5_header, strengthen_object_lock, unexpired_object_lock
 from api.protocols.s3.formats.locks import parse_configuration
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.disk import sync_directory, sync_file
@@ -176,7 +176,7 @@ class BucketStore(BackupStore):
                 "PUT",
                 self._path(name),
                 headers=headers,
-                body=lambda: _ThrottledBody(data, self._throttle),
+                body=lambda: _ThrottledBody(data, self._wait_for_upload_allowance),
                 size=len(data),
             )
 
@@ -252,15 +252,15 @@ class BucketStore(BackupStore):
                 if http_status_of(error) == "403" and headers.get("x-amz-version-id", "null") != "null":
                     _require_readable_retention(client, path)
                 return None
-        return None if default is None else default.retention_from(int(1000 * file.written_s))
+        return None if default is None else default.retention_starting_at_time(int(1000 * file.written_s))
 
     def extend_retention(self, retention: Retention, name: str) -> None:
         """Extend the Object Lock retention of a file so that it lasts at least as long as `retention`."""
         with self._borrow_client() as client:
             current = lock_from_headers(client.call_for_headers("HEAD", self._path(name)))
             # Keep the retention mode, because changing it would need the permission to bypass governance retention.
-            mode = (unexpired_lock(current, 1000 * time.time()).retention or retention).mode
-            strengthen_lock(client, self._path(name), {}, current, Lock(Retention(mode, retention.until_ms)))
+            mode = (unexpired_object_lock(current, 1000 * time.time()).retention or retention).mode
+            strengthen_object_lock(client, self._path(name), {}, current, Lock(Retention(mode, retention.until_ms)))
 
     def _delete(self, path: str, *, by_version: bool) -> None:
         with self._borrow_client() as client:
@@ -284,7 +284,7 @@ class BucketStore(BackupStore):
             raise
         self._idle.append(client)
 
-    def _throttle(self, size: int) -> int:
+    def _wait_for_upload_allowance(self, size: int) -> int:
         """Wait until the bandwidth limit allows sending, and return how many of the `size` bytes may be sent."""
         if not self._bytes_per_s:
             return size

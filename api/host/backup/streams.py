@@ -49,16 +49,16 @@ class SortedRecords:
     def __iter__(self) -> Iterator[bytes]:
         self._spill_to_file()
         while len(self._bounds) > _MERGE_RUNS_MAX + 1:
-            self._append_run(self._merge_runs(self._bounds[: _MERGE_RUNS_MAX + 1]))
+            self._append_sorted_run(self._merge_sorted_runs(self._bounds[: _MERGE_RUNS_MAX + 1]))
             del self._bounds[:_MERGE_RUNS_MAX]
-        return self._merge_runs(self._bounds)
+        return self._merge_sorted_runs(self._bounds)
 
     def make_prefix_finder(self) -> Callable[[bytes], list[bytes]]:
         """Return a thread-safe function that finds the records with a given prefix, among the records added so far.
 
         Unlike with `SortedLookup`, the prefixes may be requested in any order.
         """
-        self._append_run(iter(self))
+        self._append_sorted_run(iter(self))
         del self._bounds[:-2]
         offsets = range(self._bounds[0], self._bounds[1], self._size or 1)
 
@@ -66,21 +66,21 @@ class SortedRecords:
             first = bisect_left(offsets, prefix, key=partial(os.pread, self._file.fileno(), self._size))
             return SortedLookup(
                 self._read(offsets[first], offsets.stop) if first < len(offsets) else ()
-            ).take_with_prefix(prefix)
+            ).take_records_with_prefix(prefix)
 
         return find
 
     def _spill_to_file(self) -> None:
         if self._unsorted:
-            self._append_run(sorted(self._unsorted))
+            self._append_sorted_run(sorted(self._unsorted))
             self._unsorted = []
 
-    def _append_run(self, records: Iterable[bytes]) -> None:
+    def _append_sorted_run(self, records: Iterable[bytes]) -> None:
         self._file.writelines(records)
         self._file.flush()
         self._bounds.append(self._file.tell())
 
-    def _merge_runs(self, bounds: list[int]) -> Iterator[bytes]:
+    def _merge_sorted_runs(self, bounds: list[int]) -> Iterator[bytes]:
         return (record for record, _ in groupby(heapq.merge(*(self._read(*pair) for pair in pairwise(bounds)))))
 
     def _read(self, start: int, stop: int) -> Iterator[bytes]:
@@ -96,7 +96,7 @@ class SortedLookup:
         self._records = iter(records)
         self._next = next(self._records, None)
 
-    def take_with_prefix(self, prefix: bytes) -> list[bytes]:
+    def take_records_with_prefix(self, prefix: bytes) -> list[bytes]:
         """Advance the stream to the given prefix, and return the records that start with it."""
         found = []
         while self._next is not None and (head := self._next[: len(prefix)]) <= prefix:

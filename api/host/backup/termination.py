@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from cluster.tasks import split_into_waits
+from cluster.tasks import split_timeout_into_short_waits
 
 _EXIT_TIMEOUT_S = 10
 """How long a backup has after SIGTERM to release its lock and to let garbage collection resume. If it does not, the
@@ -33,6 +33,6 @@ def _handle_sigterm(*_: object) -> None:
 
 
 def _exit_after_timeout() -> None:
-    for seconds in split_into_waits(_EXIT_TIMEOUT_S):
+    for seconds in split_timeout_into_short_waits(_EXIT_TIMEOUT_S):
         time.sleep(seconds)
     os._exit(1)

@@ -27,14 +27,14 @@ from api.core.operations.lifecycle.rules import Rules
 from api.core.operations.lifecycle.stored import decode
 from api.core.operations.permissions.links import LINK_SETTINGS
 from api.host.backup.connection import BlockingClusterConnection, connect
-from api.host.backup.fill import find_lost_among, store_restored_chunks
-from api.host.backup.objects import BackupRunReader, KeyOutcome
+from api.host.backup.fill import find_lost_chunk_ids, store_restored_chunks
+from api.host.backup.objects import BackupRunReader, KeyRestoreOutcome
 from api.host.backup.version_writer import VersionWriter
 from api.operator.admin.schema import Extracted
 from api.runtime.http.version_ids import version_id_of
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused, suppress_refused
-from cluster.outside_proxy import set_proxy
+from cluster.outside_proxy import apply_outbound_config
 from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.objects import Condition, DeleteObject
@@ -46,7 +46,7 @@ from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
 from metaraft.protocol.results import ObjectDone
 from metaraft.rows.lookups import rows_with_prefix
-from metaraft.rows.schema import setting_key
+from metaraft.rows.schema import bucket_setting_key
 
 
 class KeyRestorePlan(NamedTuple):
@@ -107,14 +107,14 @@ def restore_into_bucket(
     stored. The errors of `BackupRunReader` and of the metadata client propagate.
     """
     source, keys = saved.query(GetBucket(name.bucket)).bucket, saved.matching_versions(name)
-    set_proxy(config.outbound)
+    apply_outbound_config(config.outbound)
     with connect(config) as cluster:
         cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "restoring a version with its original id and date")
         messages = _ensure_bucket(cluster, saved, source, into)
         bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
         command = repr((saved.run.name, name, bucket.bucket_id)).encode()
         record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
-        began = _first_attempt_revision(record, cluster.call(cluster.admin.read_space).revision)
+        began = _restore_start_revision(record, cluster.call(cluster.admin.read_space).revision)
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
             done = saved.restore_keys(
                 keys, _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began).restore_key
@@ -150,7 +150,7 @@ def _has_lifecycle_rule(cluster: BlockingClusterConnection, bucket: str, prefix:
     return any(one.startswith(prefix) or prefix.startswith(one) for one in covered)
 
 
-def _first_attempt_revision(record: Path, current: int) -> int:
+def _restore_start_revision(record: Path, current: int) -> int:
     """Return the revision at which the first attempt of this restore began, which is kept in the file `record`.
 
     If the file is lost, the only effect is that `plan_key_restore` writes fewer versions.
@@ -182,7 +182,7 @@ def _ensure_bucket(cluster: BlockingClusterConnection, saved: BackupRunReader, s
     command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
     command, lacks = replace(command, compression=source.compression), "access rules and object lock"
     if name == source.name:
-        start = setting_key(source.space, source.bucket_id, "")
+        start = bucket_setting_key(source.space, source.bucket_id, "")
         settings = {key.removeprefix(start).decode(): value for key, value in rows_with_prefix(saved.rows, start)}
         # Do not restore share links: they are invalid once their bucket is deleted, and some may have been revoked
         # after the backup.
@@ -206,11 +206,11 @@ class _KeyRestorer:
     overwrite: bool
     began: int
 
-    def restore_key(self, versions: list[ListedVersion]) -> KeyOutcome:
+    def restore_key(self, versions: list[ListedVersion]) -> KeyRestoreOutcome:
         key, by_revision = versions[0].key, {one.revision: one for one in versions}
         if self.bucket.versioning == "off":
             if versions[0].delete_marker:
-                return KeyOutcome("deleted", left_out=len(versions))
+                return KeyRestoreOutcome("deleted", left_out=len(versions))
             versions = [replace(versions[0], null=True)]
         live, current = self._list_live_versions(key), versions[0]
         there = {*map(_version_identity, live)}
@@ -222,7 +222,7 @@ class _KeyRestorer:
             if _version_identity(one) in there
         )
         if (plan := plan_key_restore(versions, live, overwrite=self.overwrite, began=self.began)) is None:
-            return KeyOutcome("newer")
+            return KeyRestoreOutcome("newer")
         writes = [(one, OriginalAttributes(version_id_of(one), one.created_ms, one.etag)) for one in plan.writes]
         if plan.again and not self._is_already_restored(current, live[0]):
             writes.append((current, OriginalAttributes("", time.time_ns() // 1_000_000, current.etag)))
@@ -234,7 +234,7 @@ class _KeyRestorer:
                 newest = self.writer.write(key, version, original, _unchanged_object_precondition(newest))
             except (Corrupt, Refused) as error:  # continue, so that the later versions are still restored
                 if error.code == "PreconditionFailed":
-                    return KeyOutcome("newer")
+                    return KeyRestoreOutcome("newer")
                 is_left = listed == current and isinstance(newest, ObjectDone) and not newest.delete_marker
                 left = "; an earlier version is the current object" * is_left
                 damage = type(error)(error.code, f"version {version_id_of(listed)}: {error.message}{left}")
@@ -253,8 +253,10 @@ class _KeyRestorer:
                 )
         size, left_out = sum(one.size for one, _ in writes), plan.left_out + len(by_revision) - len(versions)
         if current.delete_marker:
-            return KeyOutcome("deleted", len(writes), size, left_out)
-        return KeyOutcome("restored" if writes or plan.markers or healed else "present", len(writes), size, left_out)
+            return KeyRestoreOutcome("deleted", len(writes), size, left_out)
+        return KeyRestoreOutcome(
+            "restored" if writes or plan.markers or healed else "present", len(writes), size, left_out
+        )
 
     def _list_live_versions(self, key: str) -> list[ListedVersion]:
         query, found = ListVersions(self.bucket.name, key, limit=8), list[ListedVersion]()
@@ -280,13 +282,13 @@ class _KeyRestorer:
     def _restore_lost_chunks(self, listed: ListedVersion, live_id: str) -> bool:
         """Restore the lost chunks of a version that still exists in the bucket. Returns whether any were lost."""
         cluster, name = self.cluster, ObjectName(self.bucket.name, listed.key, VersionSelector.from_version_id(live_id))
-        if not listed.size or not cluster.call(self._is_unreadable, name):
+        if not listed.size or not cluster.call(self._is_object_unreadable, name):
             return False
         for _, part in self.saved.parts(self.saved.version(self.source, listed)):
             for ids in batched((ref.chunk_id for ref in part.chunks), IDS_PER_QUERY_MAX, strict=False):
-                for chunk_id in cluster.call(find_lost_among, cluster.admin, ids):
+                for chunk_id in cluster.call(find_lost_chunk_ids, cluster.admin, ids):
                     store_restored_chunks(cluster, [self.saved.read_chunk(chunk_id)])
-        if cluster.call(self._is_unreadable, name):
+        if cluster.call(self._is_object_unreadable, name):
             fault = (
                 f"the version {live_id} cannot be read from any disk, and was rewritten after this backup, "
                 "so the backup cannot repair it"
@@ -296,10 +298,10 @@ class _KeyRestorer:
             )
         return True
 
-    async def _is_unreadable(self, name: ObjectName) -> bool:
+    async def _is_object_unreadable(self, name: ObjectName) -> bool:
         admin = self.cluster.admin
         readability = ReadabilityChecker(admin.nodes, self.cluster.client, admin.config.limits.inline_bytes)
-        return all(await readability.check_unreadable([name], admin.meta.deadline()))
+        return all(await readability.check_which_objects_unreadable([name], admin.meta.deadline()))
 
 
 def _unchanged_object_precondition(newest: ListedVersion | ObjectDone | None) -> Condition:

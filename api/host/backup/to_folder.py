@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from api.client.names import Name, is_valid_file_name, relative_key
-from api.host.backup.objects import BackupRunReader, KeyOutcome
+from api.host.backup.objects import BackupRunReader, KeyRestoreOutcome
 from api.operator.admin.schema import Extracted
 from cluster.disk import sync_file
 from cluster.errors import Refused
@@ -49,9 +49,9 @@ class _FileRestorer:
     customer_key: bytes | None
     as_output_owner: Callable[[], AbstractContextManager[None]]
 
-    def restore_key(self, versions: list[ListedVersion]) -> KeyOutcome:
+    def restore_key(self, versions: list[ListedVersion]) -> KeyRestoreOutcome:
         if (listed := versions[0]).delete_marker:
-            return KeyOutcome("deleted")
+            return KeyRestoreOutcome("deleted")
         path = relative_key(self.name.key, listed.key)
         *folders, file = path.split("/")
         is_folder = not file and not listed.size
@@ -62,7 +62,7 @@ class _FileRestorer:
             raise _unsafe_key_error("other keys need this name as their folder")
         try:
             with self._open_subfolder(folders) as parent:
-                return KeyOutcome("restored", 1) if is_folder else self._write_file(listed, parent, file)
+                return KeyRestoreOutcome("restored", 1) if is_folder else self._write_file(listed, parent, file)
         except OSError as error:
             if error.errno in _BAD_NAME_ERRNOS:
                 raise _unsafe_key_error(
@@ -87,7 +87,7 @@ class _FileRestorer:
         finally:
             os.close(parent)
 
-    def _has_content(self, listed: ListedVersion, parent: int, file: str) -> bool:
+    def _file_matches_saved_version(self, listed: ListedVersion, parent: int, file: str) -> bool:
         """Return whether an existing file has the content of the saved version.
 
         Comparing the date and size is not enough, because a damaged file keeps both.
@@ -98,16 +98,16 @@ class _FileRestorer:
             pieces = self.saved.read_content(self.saved.version(self.name.bucket, listed), self.customer_key)
             return all(opened.read(len(piece)) == piece for piece in pieces)
 
-    def _write_file(self, listed: ListedVersion, parent: int, file: str) -> KeyOutcome:
+    def _write_file(self, listed: ListedVersion, parent: int, file: str) -> KeyRestoreOutcome:
         date_ns = listed.created_ms * 1_000_000
         there = None
         with suppress(FileNotFoundError), self.as_output_owner():
             there = os.stat(file, dir_fd=parent, follow_symlinks=False)
         if there and there.st_mtime_ns >= date_ns and not self.overwrite:
             if (there.st_mtime_ns, there.st_size) != (date_ns, listed.size):
-                return KeyOutcome("newer")
-            if self._has_content(listed, parent, file):
-                return KeyOutcome("present")
+                return KeyRestoreOutcome("newer")
+            if self._file_matches_saved_version(listed, parent, file):
+                return KeyRestoreOutcome("present")
         draft = f".trilith-{secrets.token_hex(8)}.partial"
         with self.as_output_owner():
             descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666, dir_fd=parent)
@@ -123,7 +123,7 @@ class _FileRestorer:
         finally:
             with suppress(OSError), self.as_output_owner():
                 os.unlink(draft, dir_fd=parent)
-        return KeyOutcome("restored", 1, listed.size)
+        return KeyRestoreOutcome("restored", 1, listed.size)
 
 
 def _absolute_path_in_error(error: OSError) -> str:

@@ -15,7 +15,7 @@ from api.host.backup.streams import SortedRecords
 from api.steward.backups import host_name
 from cluster.config import Config
 from cluster.errors import TrilithError
-from cluster.local.owner import owner_to_switch_to
+from cluster.local.owner import cluster_owner_to_switch_to
 from cluster.local.supervisor import load_supervisor_config
 from metaraft.backup.runs import find_backup_record, record_backup_damage
 
@@ -40,20 +40,20 @@ def verify_run_content(destination: Destination, run: RunManifest, metadata: Pat
     """
     catalog = ChunkCatalog(destination)
     if read:
-        catalog.find_damaged(catalog.select(destination.chunk_ids(run)))
+        catalog.find_damaged_chunks(catalog.select_chunks(destination.chunk_ids(run)))
     elif suspects := BackupScrubber(destination).suspects:
-        selection = catalog.select(destination.chunk_ids(run))
-        named = (some for some in selection.by_pack() if pack_name(some[0].pack_id) in suspects)
+        selection = catalog.select_chunks(destination.chunk_ids(run))
+        named = (some for some in selection.entries_by_pack() if pack_name(some[0].pack_id) in suspects)
         ids = SortedRecords(destination.scratch, (entry.chunk_id for some in named for entry in some))
-        catalog.find_damaged(catalog.select(ids))
+        catalog.find_damaged_chunks(catalog.select_chunks(ids))
     with open_backup_rows(metadata) as rows:
-        lost = find_lost_objects(rows, catalog.select(destination.chunk_ids(run)).missing, destination.scratch)
+        lost = find_lost_objects(rows, catalog.select_chunks(destination.chunk_ids(run)).missing, destination.scratch)
     if lost.chunks > run.lost.chunks:
         destination.record_damage(f"runs/{run.name}", "needs chunks that are missing or damaged")
     return RunVerification(run, read, lost, sorted(destination.damaged.values())[:LISTED_OBJECTS_MAX])
 
 
-def report_damage(destination: Destination, config: Config | None) -> bool:
+def report_backup_damage(destination: Destination, config: Config | None) -> bool:
     """Report newly found damage to the next backup run, and record a failure in the cluster, which makes a new run due.
 
     If `config` is None, the cluster of the newest run is used, provided that it is on this host. Returns False if the
@@ -65,7 +65,12 @@ def report_damage(destination: Destination, config: Config | None) -> bool:
     with suppress(TrilithError, OSError):  # if no damage report is stored, the next backup run reads back all files
         store_damage_report(destination)
     with suppress(TrilithError, OSError):
-        if config is None and newest and newest[0].folder and owner_to_switch_to(Path(newest[0].folder)) is None:
+        if (
+            config is None
+            and newest
+            and newest[0].folder
+            and cluster_owner_to_switch_to(Path(newest[0].folder)) is None
+        ):
             config = load_supervisor_config(Path(newest[0].folder))
         if config is not None:
             with connect(replace(config, chunkd=())) as cluster:

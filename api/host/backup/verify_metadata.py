@@ -9,7 +9,7 @@ import msgspec
 from api.client.progress import ProgressMeter, escape_for_terminal
 from api.client.terminal import print_message, progress_meter
 from api.core.data.space import host_of_disk
-from api.core.kms.material import can_decrypt_key, sealing_key_hashes
+from api.core.kms.material import can_decrypt_key, encrypting_cluster_key_hashes
 from api.host.backup.destination import Destination, LostContent, RunManifest
 from api.host.backup.verify import RunVerification
 from cluster.errors import Corrupt, Refused
@@ -76,13 +76,13 @@ def verify_backup(file: Path, cluster_key_file: Path | None, bar: ProgressMeter 
         for key in contents.access_keys
     ]
     named = [
-        VerifiedNamedKey(one.name, sealing_key_hashes(one), can_decrypt_key(sealer, one) if sealer else None)
+        VerifiedNamedKey(one.name, encrypting_cluster_key_hashes(one), can_decrypt_key(sealer, one) if sealer else None)
         for one in contents.named_keys
     ]
     return BackupContents(manifest, contents.kinds, disks, keys, named)
 
 
-def check_named_keys(found: BackupContents, key_file: Path | None, *, may_lose: bool) -> None:
+def require_decryptable_named_keys(found: BackupContents, key_file: Path | None, *, may_lose: bool) -> None:
     """Check that the cluster key decrypts all named keys in the backup.
 
     Raises Refused (NoClusterKey) otherwise. With `may_lose`, only print the loss.
@@ -140,7 +140,7 @@ def fetch_and_verify_metadata(destination: Destination, run: RunManifest) -> tup
     """
     file, key_file = destination.scratch / "metadata", None
     destination.fetch_metadata(run, file)
-    if (keys := destination.keys_for_run(run)) is not None:
+    if (keys := destination.cluster_keys_for_run(run)) is not None:
         write_cluster_keys(key_file := destination.scratch / "cluster.key", keys)
     return file, key_file, verify_backup(file, key_file, destination.progress)
 

@@ -16,7 +16,7 @@ from itertools import batched
 import trio
 from msgspec.structs import replace
 
-from api.client.s3_writes import unexpired_lock
+from api.client.s3_writes import unexpired_object_lock
 from api.core.access.call import Call
 from api.core.access.principal import Principal
 from api.core.data.chunk_rows import IDS_PER_QUERY_MAX
@@ -107,7 +107,7 @@ class VersionWriter:
         bucket, lock = self._bucket, version.lock or Lock()
         if bucket.lock is None or isinstance(version.body, DeleteMarker):
             done = self._write(key, replace(version, lock=None), original, condition)
-            if unexpired_lock(lock, 1000 * time.time()) != Lock():
+            if unexpired_object_lock(lock, 1000 * time.time()) != Lock():
                 self.lost_locks.append(done.revision)
             return done
         if bucket.lock.default is None or lock.retention is not None:
@@ -167,7 +167,7 @@ class VersionWriter:
             parts = tuple(
                 self._store_part(number, part, chunks, new_key) for number, part in self._saved.parts(version)
             )
-            command = replace(command, body=Parts(parts), chunks=chunks.for_commit())
+            command = replace(command, body=Parts(parts), chunks=chunks.stored_chunks_for_commit())
         elif new_key is not None:
             attempt = PartWriteAttempt(new_key, 1)
             data, md5 = (
@@ -197,7 +197,7 @@ class VersionWriter:
         try:
             secret = await self._keys.unwrap(old, call)
         except (Refused, Corrupt):
-            secret = await trio.to_thread.run_sync(self._saved.keys.unwrap, old)
+            secret = await trio.to_thread.run_sync(self._saved.keys.unwrap_object_key, old)
         call = Call(_OPERATOR, self._cluster.admin.meta.deadline(), "")
         return replace(old, key=await self._keys.wrap(old.mode, old.key.name, old.context, secret, call)), None
 
@@ -217,7 +217,14 @@ class VersionWriter:
                 part = self._store_part(number, saved, chunks, new_key)
                 self.commit(
                     PutPart(
-                        bucket, put_command.bucket_id, key, upload_id, number, part.md5.hex(), part, chunks.for_commit()
+                        bucket,
+                        put_command.bucket_id,
+                        key,
+                        upload_id,
+                        number,
+                        part.md5.hex(),
+                        part,
+                        chunks.stored_chunks_for_commit(),
                     )
                 )
                 numbers.append(number)
@@ -261,10 +268,10 @@ class _PendingChunks:
             store_chunk_files, admin, space, self.scheme, files
         )
         if time.monotonic() - self._renewed_at > min(timings.renew_s, timings.horizon_full_s / RENEWALS_WHEN_FULL):
-            self._cluster.call(self._renew, admin)
+            self._cluster.call(self._renew_stored_chunks, admin)
             self._renewed_at = time.monotonic()
 
-    def for_commit(self) -> tuple[StoredChunk, ...]:
+    def stored_chunks_for_commit(self) -> tuple[StoredChunk, ...]:
         if not isinstance(self.scheme, ErasureCoded):
             return tuple(files[0] for files in self._files.values())
         return tuple(
@@ -272,7 +279,7 @@ class _PendingChunks:
             for chunk, files in self._files.items()
         )
 
-    async def _renew(self, admin: Admin) -> None:
+    async def _renew_stored_chunks(self, admin: Admin) -> None:
         """Renew the stored replicas and fragments, so that garbage collection does not delete them before the commit.
 
         A file that cannot be renewed keeps its old acknowledgement, which the commit refuses if it is too old.
@@ -281,7 +288,7 @@ class _PendingChunks:
         for file in (file for files in self._files.values() for file in files):
             for ack in file.acks:
                 held[ack.disk_id].append(file.chunk_id)
-        for node in admin.nodes.responding():
+        for node in admin.nodes.responding_daemons():
             for ids in batched(held[node.disk_id], IDS_PER_QUERY_MAX, strict=False):
                 with suppress(TrilithError):
                     found = await node.renew(ids, seen, deadline=admin.meta.deadline())

@@ -22,9 +22,9 @@ from api.host.folders.own_files import (
     Files,
     HostFilesCopy,
     config_from_files,
-    read_copy,
+    read_cluster_copy_file,
     read_host_files,
-    write_copy,
+    write_cluster_copy_file,
     write_or_delete_file,
 )
 from chunkd.store.layout import FolderFormat, read_format
@@ -36,10 +36,10 @@ from cluster.installed import VersionReplaced
 from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, write_endpoints
 from cluster.local.supervisor import PID_FILE, acquire_supervisor_lock
-from cluster.probes import WatchedFiles, probe_by_reading, probe_for_writes
+from cluster.probes import WatchedFiles, check_drive_readable, check_file_system_writable
 from cluster.process import CRASHED_VARIABLE, remove_pid, use_single_malloc_arena, write_pid
 from cluster.volumes import depth_in_file_system, has_file_system_aborted, is_mount_point, is_on_spinning_drive
-from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private
+from cluster.work_folder import INNER_NAME, LOCK_FILE, RUN_NAME, folder_identity, is_private_folder
 
 _NODE_FOLDER_NAME = re.compile(r"(meta|chunk)-[0-9]+")
 _SECRET_FILE_NAME = re.compile(r".*\.(key|secret|copy|accepted)|credentials\.json")
@@ -247,9 +247,11 @@ class HostFolder:
         """
         if has_file_system_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")
-        probe_for_writes(self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE)
+        check_file_system_writable(
+            self.path / ".trilith-probe" if self._lock is None else self.path / RUN_NAME / LOCK_FILE
+        )
         if self.rotates is False:
-            probe_by_reading([self.path / COPY_FILE, self.path / FILE_NAME])
+            check_drive_readable([self.path / COPY_FILE, self.path / FILE_NAME])
 
     def lock_for_writing(self) -> None:
         """Lock the folder, and check that it is writable. Raises Refused (AlreadyRunning, CannotLock) if locking
@@ -263,7 +265,7 @@ class HostFolder:
             (self.path / RUN_NAME).mkdir(mode=0o700, exist_ok=True)
             self._lock = acquire_supervisor_lock(self.path / RUN_NAME)
 
-    def store_files(self, copy: HostFilesCopy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
+    def store_config_and_key_files(self, copy: HostFilesCopy, *, keeps_copy: bool, spared: Iterable[str] = ()) -> None:
         """Write the configuration and key files of `copy` to this folder, except for the files in `spared`.
 
         If an existing file has unexpected content, that content is kept as `NAME.damaged`.
@@ -280,13 +282,13 @@ class HostFolder:
             known.pop(name, None)
             known.update({} if wanted is None else {name: wanted})
         if keeps_copy and scan.copy != copy:
-            write_copy(self.path, copy)
+            write_cluster_copy_file(self.path, copy)
 
-    def write_copy_file(self, copy: HostFilesCopy) -> None:
-        """Write only the file `cluster.copy`. The last call of `store_files` must have written the same files that
-        `copy` contains."""
+    def write_cluster_copy_file(self, copy: HostFilesCopy) -> None:
+        """Write only the file `cluster.copy`. The last call of `store_config_and_key_files` must have written the same
+        files that `copy` contains."""
         _require_same_drive(self.path, self._scan.identity)
-        write_copy(self.path, copy)
+        write_cluster_copy_file(self.path, copy)
 
     def publish_endpoints(self, endpoints: Endpoints | None) -> None:
         """Write the pid file and the endpoints file into this folder, for a host that runs from a work folder.
@@ -329,12 +331,12 @@ class HostFolder:
         _clear_mode_bits(self.path / "metrics.token", 0o007)
         return sorted(name for name in names if not _clear_mode_bits(self.path / name, 0o077))
 
-    def check_sockets(self, config: Config) -> None:
+    def check_can_hold_sockets(self, config: Config) -> None:
         """Check that this folder can contain the sockets and pid files of the nodes. Raises OSError if it cannot."""
         run = self.path / RUN_NAME
         listens = [node.listen for nodes in (config.member, config.chunkd) for node in nodes]
         paths = [self.path / one.removeprefix("unix:") for one in listens if one.startswith(f"unix:{RUN_NAME}/")]
-        if not is_private(run.resolve(), os.geteuid()):
+        if not is_private_folder(run.resolve(), os.geteuid()):
             raise PermissionError(errno.EPERM, "the folder is accessible to other users")
         if any(len(bytes(one)) > UNIX_PATH_BYTES_MAX for one in paths):
             raise OSError(errno.ENAMETOOLONG, "the path is too long for sockets")
@@ -353,7 +355,7 @@ class HostFolder:
 def _scan_folder(folder: Path) -> FolderScan:
     if (outer := _folder_to_scan(folder)) != folder:
         return FolderScan(folder_identity(outer), mount=_mount_of(outer))
-    identity, names, copy = folder_identity(folder), os.listdir(folder), read_copy(folder)
+    identity, names, copy = folder_identity(folder), os.listdir(folder), read_cluster_copy_file(folder)
     files, disks, nodes, written = read_host_files(folder, copy.files if copy else ()), {}, set(), set()
     for name in (".", *filter(_NODE_FOLDER_NAME.fullmatch, names)):
         with suppress(Refused, OSError):

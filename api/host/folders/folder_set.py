@@ -32,14 +32,14 @@ from api.host.folders.own_files import (
     Files,
     HostFilesCopy,
     config_from_files,
-    drops_all_keys,
+    drops_all_cluster_keys,
     is_damaged,
     is_deleted_on_purpose,
     parse_cluster_keys,
     read_host_files,
     write_or_delete_file,
 )
-from api.host.folders.work import open_work_folder, set_link, set_lookup_links
+from api.host.folders.work import open_work_folder, set_link, set_work_folder_links
 from cluster.config import FILE_NAME, MISSING_FOLDER, Config, load
 from cluster.disk import is_read_only, write_file
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
@@ -49,7 +49,7 @@ from cluster.local.hints import recover_command
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.sections import Document, edit_config
 from cluster.local.server_layout import MEMBERS, ServerLayout, decode_layout
-from cluster.local.supervisor import keep_pid_file
+from cluster.local.supervisor import hold_supervisor_pid_file
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.work_folder import (
     DRIVES_FILE,
@@ -128,7 +128,7 @@ class FolderSet(ExitStack):
         ]
 
     @property
-    def needs_reshape(self) -> bool:
+    def needs_layout_change(self) -> bool:
         """Whether the server must add or remove a drive, or has fewer members than a new server of its size would
         have."""
         layout, config = self.layout, self.config
@@ -145,11 +145,11 @@ class FolderSet(ExitStack):
             nodes[one.folder] = (*nodes.get(one.folder, ()), name)
         return nodes
 
-    def _is_retired(self, one: HostFolder) -> bool:
+    def _is_folder_retired(self, one: HostFolder) -> bool:
         path = str(one.path)
         return path in self.layout.retired and path not in self._nodes_by_folder and one not in self.new_folders
 
-    def folder_of(self, node: str) -> HostFolder | None:
+    def folder_of_node(self, node: str) -> HostFolder | None:
         """Return the folder that contains a member or a disk, or None if that folder was not given."""
         found = self._placement.locations.get(node)
         return next((one for one in self.folders if found and str(one.path) == found.folder), None)
@@ -165,22 +165,22 @@ class FolderSet(ExitStack):
         self._initial_scan()
         if not any(one.scan.copy or FILE_NAME in one.scan.files for one in self.folders):
             self._create_cluster(create)
-        self._choose_current_copy()
+        self._choose_current_host_files()
         for one in self._cluster_folders():
             self._accept_file_changes(one, is_start=True)
         self._locate_nodes()
         self._validate_node_locations()
         self._write_all_folders(self._restrict_permissions, is_start=True)
-        if len(self.folders) > 1 or not self.can_run_in_place():
+        if len(self.folders) > 1 or not self.can_run_without_work_folder():
             self.use_work_folder()
         elif self.is_server and self.folders[0].rotates:
             with suppress_refused("NoWorkFolder"):
                 self.use_work_folder()
         if not is_work_folder(self.base):
-            self.enter_context(keep_pid_file(self.base / RUN_NAME))
+            self.enter_context(hold_supervisor_pid_file(self.base / RUN_NAME))
         self.refresh(new_generation=True)
 
-    def can_run_in_place(self) -> bool:
+    def can_run_without_work_folder(self) -> bool:
         """Return whether the host can run directly from its only folder, without a work folder.
 
         The folder must be able to store the configuration and key files, the sockets and the pid files.
@@ -189,8 +189,8 @@ class FolderSet(ExitStack):
         if not one.hangs:
             with suppress(OSError):
                 if self.keeps_copies:
-                    one.store_files(self._copy, keeps_copy=True, spared=self._files_to_preserve(one))
-                one.check_sockets(self.config if not self.is_server else self._config_with_updated_paths())
+                    one.store_config_and_key_files(self._copy, keeps_copy=True, spared=self._files_to_preserve(one))
+                one.check_can_hold_sockets(self.config if not self.is_server else self._config_with_updated_paths())
                 return not one.restrict_permissions()
         return False
 
@@ -229,7 +229,7 @@ class FolderSet(ExitStack):
         busy = {one for one in self.folders if one.hangs}
         self._read_all_folders(HostFolder.lock_and_scan, HANG_TIMEOUT_S)
         if is_work_folder(self.base) or trusts_base:
-            self._accept_base_changes()
+            self._accept_base_folder_changes()
         for one in self._cluster_folders():
             if one not in busy:
                 self._accept_file_changes(one, is_start=False)
@@ -238,13 +238,13 @@ class FolderSet(ExitStack):
         if self.is_server and self._config_with_updated_paths() != self.config:
             with suppress(Unavailable):  # a command is editing the file; the next refresh tries again
                 edit_config(str(self.base), self._update_node_paths)
-                self._accept_base_changes()
+                self._accept_base_folder_changes()
         if new_generation and len(self.folders) > 1:
-            self._copy = forks.next_generation(self._copy)
-        self._write_all_folders(self._store_in_folder)
+            self._copy = forks.copy_with_next_generation(self._copy)
+        self._write_all_folders(self._store_host_files_in_folder)
         self._record_majority_stored_generation(busy)
         for one in self.folders:
-            if self._is_retired(one) and not one.is_detached:
+            if self._is_folder_retired(one) and not one.is_detached:
                 self.detach_folder(one)
         self._update_work_folder_links()
         problems = [f"{one.path} {one.problem or 'is empty'}" for one in self.folders]
@@ -272,14 +272,14 @@ class FolderSet(ExitStack):
         def cause(text: str, remedy: str, *words: str) -> FolderFinding:
             return FolderFinding("degraded", text, words, nodes, remedy, str(name))
 
-        if self._is_retired(one):
+        if self._is_folder_retired(one):
             return FolderFinding(
                 "advice", f"the folder {name} was taken out of the server; remove it from the command line"
             )
         if nodes and {*nodes} <= {*self.layout.leaving} and (one.problem or one not in self.used_folders):
             return None
         if one.failure:
-            failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_failure(one))
+            failed = cause(f"the drive of {name} has failed ({one.failure})", self._remedy_for_drive_failure(one))
             return replace(failed, failure=one.failure)
         if one.is_missing:
             remedy = "Mount its drive again" + ", or an empty one there" * (len(self.folders) > 1)
@@ -293,7 +293,7 @@ class FolderSet(ExitStack):
             return FolderFinding("degraded", f"the folder {name} {one.problem}")
         if one.scan.cluster_id not in ("", self.config.cluster_id):
             return FolderFinding("degraded", f"the folder {name} belongs to another cluster, and is not used")
-        if self._is_fork(one):
+        if self._is_diverged_folder(one):
             text = f"the folder {name} has diverged from the other folders, and is not used"
             remedy = f"If it is from {_FORK_DESCRIPTION}, move its content away, and the server refills it"
             return cause(
@@ -321,19 +321,19 @@ class FolderSet(ExitStack):
             return FolderFinding("degraded", text)
         return None
 
-    def _remedy_for_failure(self, one: HostFolder) -> str:
+    def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
             return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
-        if one.is_detached or self._has_quorum_without([other for other in self.folders if other.failure]):
+        if one.is_detached or self._has_quorum_without_folders([other for other in self.folders if other.failure]):
             return "Unmount it, and mount an empty drive in its place"
         return (
             "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
             "the next start then prints the recovery command"
         )
 
-    def _has_quorum_without(self, lost: Sequence[HostFolder]) -> bool:
+    def _has_quorum_without_folders(self, lost: Sequence[HostFolder]) -> bool:
         members = self.config.member
-        return 2 * sum(self.folder_of(node.name) not in lost for node in members) > len(members)
+        return 2 * sum(self.folder_of_node(node.name) not in lost for node in members) > len(members)
 
     def detach_folder(self, folder: HostFolder) -> None:
         """Close the files of a folder whose nodes have stopped, so that its drive can be unmounted."""
@@ -375,11 +375,11 @@ class FolderSet(ExitStack):
         first = self.folders[0]
         first.path.mkdir(parents=True, exist_ok=True)
         first.lock_for_writing()
-        with keep_pid_file(first.path / RUN_NAME):
+        with hold_supervisor_pid_file(first.path / RUN_NAME):
             create()
         self._read_all_folders(HostFolder.lock_and_scan, SPIN_UP_TIMEOUT_S)
 
-    def _choose_current_copy(self) -> None:
+    def _choose_current_host_files(self) -> None:
         owners = {one.scan.cluster_id: one.path for one in self.folders if one.scan.cluster_id}
         if len(owners) > 1:
             names = " and ".join(map(str, owners.values()))
@@ -429,7 +429,9 @@ class FolderSet(ExitStack):
         if first and 2 * len(lost) >= len(config.member) and not is_reachable_by_other_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
             problems += "".join(
-                f"; {one.path} has diverged from the other folders" for one in self.folders if self._is_fork(one)
+                f"; {one.path} has diverged from the other folders"
+                for one in self.folders
+                if self._is_diverged_folder(one)
             )
             raise Refused(
                 "NoMetadata",
@@ -438,7 +440,7 @@ class FolderSet(ExitStack):
             )
         for one in self.folders:
             is_spare = str(one.path) in self._placement.spare and not one.scan.cluster_id
-            if is_spare and one.scan.has_foreign_files and not self._is_retired(one):
+            if is_spare and one.scan.has_foreign_files and not self._is_folder_retired(one):
                 raise Refused("ShapeFixed", f"{one.path} is not a disk of this host, and a new folder must be empty")
 
     def _restrict_permissions(self, one: HostFolder) -> None:
@@ -460,9 +462,13 @@ class FolderSet(ExitStack):
         return config
 
     def _cluster_folders(self) -> list[HostFolder]:
-        return [one for one in self.folders if one.scan.cluster_id == self.config.cluster_id and not self._is_fork(one)]
+        return [
+            one
+            for one in self.folders
+            if one.scan.cluster_id == self.config.cluster_id and not self._is_diverged_folder(one)
+        ]
 
-    def _is_fork(self, one: HostFolder) -> bool:
+    def _is_diverged_folder(self, one: HostFolder) -> bool:
         """Return whether a folder belongs to this cluster but has a diverged history.
 
         A folder whose `cluster.copy` is from the cluster before a recovery is not a fork.
@@ -473,7 +479,11 @@ class FolderSet(ExitStack):
         return not forks.includes_majority_generation(self._copy, copy)
 
     def _contents(self, one: HostFolder) -> FolderContents:
-        return FolderContents(is_empty=False, is_closed=True) if self._is_fork(one) else one.contents(self.config)
+        return (
+            FolderContents(is_empty=False, is_closed=True)
+            if self._is_diverged_folder(one)
+            else one.contents(self.config)
+        )
 
     def _accept_file_changes(self, one: HostFolder, *, is_start: bool) -> None:
         """Accept the files that somebody has changed in a folder, unless they are damaged or have also changed
@@ -482,7 +492,7 @@ class FolderSet(ExitStack):
         if one.known_files is None:
             one.known_files = dict(scan.copy.files if scan.copy else scan.files)
             if scan.copy is None or scan.copy.generation not in (*self._copy.history, self._copy.generation):
-                self._keep_unknown_keys(one.known_files.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
+                self._back_up_unknown_cluster_keys(one.known_files.get(CLUSTER_KEY, b""), one.path / CLUSTER_KEY)
         self._with_invalid_config.discard(one)
         for name in sorted({*one.known_files, *scan.files}):
             before, found, file = one.known_files.get(name), scan.files.get(name), one.path / name
@@ -504,29 +514,29 @@ class FolderSet(ExitStack):
                 if before != self._copy.files.get(name):
                     self._add_notice(f"the change to {file} is ignored, because another folder has a newer version")
                     continue
-                if name == CLUSTER_KEY and before and found and drops_all_keys(before, found):
-                    self._update_copy({f"{name}.replaced-{int(time.time())}": before})
+                if name == CLUSTER_KEY and before and found and drops_all_cluster_keys(before, found):
+                    self._update_host_files_copy({f"{name}.replaced-{int(time.time())}": before})
                     self._add_notice(
                         f"{file} was replaced with a different key; the previous key is kept in {name}.replaced-*"
                     )
-                self._update_copy({name: found})
+                self._update_host_files_copy({name: found})
             one.known_files = _apply_file_changes(one.known_files, {name: found})
 
-    def _keep_unknown_keys(self, found: bytes, file: Path) -> None:
+    def _back_up_unknown_cluster_keys(self, found: bytes, file: Path) -> None:
         kept = (content for name, content in self._copy.files.items() if name.startswith(CLUSTER_KEY))
         if parse_cluster_keys(found).difference(*map(parse_cluster_keys, kept)):
-            self._update_copy({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
+            self._update_host_files_copy({f"{CLUSTER_KEY}.replaced-{time.time_ns()}": found})
             self._add_notice(
                 f"{file} had a key that the other folders lack; that file is kept as {CLUSTER_KEY}.replaced-*"
             )
 
-    def _accept_base_changes(self) -> None:
+    def _accept_base_folder_changes(self) -> None:
         """Accept the file changes in `base` without checking for damage, because only Trilith writes to a work
         folder."""
         before = self._work_folder_files if is_work_folder(self.base) else self._copy.files
         found = self._work_folder_files = read_host_files(self.base, before)
         if config_from_files(found) is not None and all(name in found for name in KEYS if name in before):
-            self._update_copy(
+            self._update_host_files_copy(
                 {name: found.get(name) for name in {*before, *found} if found.get(name) != before.get(name)}
             )
 
@@ -537,12 +547,12 @@ class FolderSet(ExitStack):
                     write_or_delete_file(self.base, name, content)
             self._work_folder_files = self._copy.files
 
-    def _update_copy(self, files: dict[str, bytes | None]) -> None:
+    def _update_host_files_copy(self, files: dict[str, bytes | None]) -> None:
         new = replace(self._copy, files=_apply_file_changes(self._copy.files, files))
         if self._placement.locations:
             new = replace(new, places=self._placement.locations)
         if new != self._copy or not new.generation:
-            self._copy = forks.next_generation(new)
+            self._copy = forks.copy_with_next_generation(new)
 
     def _record_majority_stored_generation(self, busy: set[HostFolder]) -> None:
         """Record that the current generation (version) of `cluster.copy` is settled, which means that the folders of a
@@ -552,15 +562,15 @@ class FolderSet(ExitStack):
         """
         if len(self.folders) > 1 and self._copy.settled != self._copy.generation:
             stored = [one for one in self.used_folders if not one.problem and one not in busy]
-            nodes = {name for name in self._placement.locations if self.folder_of(name) in stored}
+            nodes = {name for name in self._placement.locations if self.folder_of_node(name) in stored}
             members = {node.name for node in self.config.member} & self._placement.locations.keys()
             if 2 * len(members & nodes) > len(members):
                 self._copy = replace(self._copy, settled=self._copy.generation, witnesses=tuple(sorted(nodes)))
-                for access in [one.writing.start(partial(one.write_copy_file, self._copy)) for one in stored]:
+                for access in [one.writing.start(partial(one.write_cluster_copy_file, self._copy)) for one in stored]:
                     access.wait(HANG_TIMEOUT_S)
 
-    def _store_in_folder(self, one: HostFolder) -> None:
-        one.store_files(self._copy, keeps_copy=self.keeps_copies, spared=self._files_to_preserve(one))
+    def _store_host_files_in_folder(self, one: HostFolder) -> None:
+        one.store_config_and_key_files(self._copy, keeps_copy=self.keeps_copies, spared=self._files_to_preserve(one))
         if is_work_folder(self.base):
             try:
                 one.publish_endpoints(read_endpoints(self.base, needs_api=False))
@@ -583,9 +593,9 @@ class FolderSet(ExitStack):
             # With `trilith up --disk`, the cluster folder may contain the configuration but no disk.
             plain = {str(one.path) for one in self._cluster_folders() if one.scan.config and not one.scan.disks}
             plain &= {*found.spare}
-            spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_fork(one)}
+            spare = {*found.spare} - plain - {str(one.path) for one in self.folders if self._is_diverged_folder(one)}
             self._placement = found._replace(own=found.own | plain, spare=sorted(spare))
-        self._update_copy({})
+        self._update_host_files_copy({})
 
     def _update_node_paths(self, document: Document) -> None:
         for section in (*document["member"], *document.get("chunkd", ())):
@@ -613,7 +623,9 @@ class FolderSet(ExitStack):
                 write_file(self.base / DRIVES_FILE, msgspec.json.encode(listed), 0o600)
             ours = [one for one in self.folders if one.scan.cluster_id in ("", self.config.cluster_id)]
             paths = {path for one in ours for path in (one.path, enclosing_minio_folder(one.path))}
-            set_lookup_links(self.base, {*(one.scan.identity for one in ours), *map(folder_path_hash, paths)} - {""})
+            set_work_folder_links(
+                self.base, {*(one.scan.identity for one in ours), *map(folder_path_hash, paths)} - {""}
+            )
 
     def _read_all_folders(self, read: Callable[[HostFolder], None], seconds: float) -> None:
         for access in [one.reading.start(partial(read, one)) for one in self.folders]:

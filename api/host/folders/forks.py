@@ -30,7 +30,7 @@ The list takes 9 kB, and covers years of weekly restarts.
 """
 
 
-def next_generation(copy: HostFilesCopy) -> HostFilesCopy:
+def copy_with_next_generation(copy: HostFilesCopy) -> HostFilesCopy:
     """Return the content of `cluster.copy` with the next generation (version) number.
 
     The number has a random part, so that two forks get different numbers even if their clocks are behind.
@@ -80,9 +80,11 @@ def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) 
     older = [one for one, copy in copies.items() if one not in newer and includes_majority_generation(chosen, copy)]
     if len(older) < len(newer):
         return False
-    from metaraft.recovery.sources import find_sources  # imported late, because a normal start does not need it
+    from metaraft.recovery.sources import (
+        find_metadata_sources,  # imported late, because a normal start does not need it
+    )
 
-    ours, theirs = ([each for one in side for each in find_sources(one.path)] for side in (newer, older))
+    ours, theirs = ([each for one in side for each in find_metadata_sources(one.path)] for side in (newer, older))
     return any(one.has_forked_from(other) for one in ours for other in theirs if one.cluster_id == other.cluster_id)
 
 

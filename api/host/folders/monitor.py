@@ -21,7 +21,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client, decode
 from api.client.terminal import print_message
 from api.host.folders.folder import HostFolder
@@ -102,7 +102,7 @@ class FolderMonitor:
                     await trio.to_thread.run_sync(self._refresh)
                 must_move = is_down and await trio.to_thread.run_sync(self._needs_work_folder)
                 self._react_to_drive_changes()
-                self._publish_findings(cause := self._fatal_cause())
+                self._publish_findings(cause := self._reason_host_cannot_serve())
                 if must_move or (cause and folders.is_server):
                     break
                 if (
@@ -112,9 +112,9 @@ class FolderMonitor:
                 ):
                     self._is_handling_failed_drives = True
                     nursery.start_soon(self._handle_failed_drives)
-                if not self._is_busy and (self._nodes_to_check() or self._is_reshape_due):
+                if not self._is_busy and (self._nodes_to_check() or self._is_layout_change_due):
                     self._is_busy = True
-                    nursery.start_soon(self._run_next_task)
+                    nursery.start_soon(self._run_next_recovery_or_layout_task)
                 with trio.move_on_after(self._scan_interval_s):
                     await supervisor.changed.wait()
             nursery.cancel_scope.cancel()
@@ -165,12 +165,12 @@ class FolderMonitor:
             or folders.used_folders[0].hangs
         ):
             return False
-        return not folders.can_run_in_place()
+        return not folders.can_run_without_work_folder()
 
     def _react_to_drive_changes(self) -> None:
         """Restart the nodes of a drive that works again, and stop waiting for the nodes of a drive that hangs."""
         for child in self._supervisor.children:
-            if (folder := self._folders.folder_of(child.name)) is None:
+            if (folder := self._folders.folder_of_node(child.name)) is None:
                 continue
             child.is_replaceable = (
                 len(self._folders.folders) > 1 and folder in self._folders.used_folders and not folder.problem
@@ -193,7 +193,7 @@ class FolderMonitor:
                 self._retried.add(child.name)
                 child.start_requested.set()
 
-    def _fatal_cause(self) -> str:
+    def _reason_host_cannot_serve(self) -> str:
         """Return the reason why this host cannot serve requests without an operator's help.
 
         The result is empty if the host can serve, or if the nodes of other hosts may take over.
@@ -226,12 +226,12 @@ class FolderMonitor:
         }
         found = [replace(one, remedy=_KEEP_DRIVE_REMEDY) if one.folder in needed else one for one in folders.findings()]
         found += self._failed_replacements.values()
-        for one in filter(self._is_being_rebuilt, folders.folders):
-            path, nodes = str(enclosing_minio_folder(one.path)), self._node_names_in(one)
+        for one in filter(self._is_folder_being_rebuilt, folders.folders):
+            path, nodes = str(enclosing_minio_folder(one.path)), self._node_names_in_folder(one)
             found.append(
                 FolderFinding("degraded", f"the server is rebuilding the data on {path}", (), nodes, "", path, True)
             )
-        if not folders.needs_reshape:
+        if not folders.needs_layout_change:
             return found
         layout = folders.layout
         if layout.leaving:
@@ -240,14 +240,14 @@ class FolderMonitor:
             text = f"the server is growing to {plural(folders.drive_count + len(folders.new_folders), 'drive')}"
         if self._reshape_error:
             return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
-        new = {name for one in self._added_folders if not one.problem for name in self._node_names_in(one)}
+        new = {name for one in self._added_folders if not one.problem for name in self._node_names_in_folder(one)}
         # List the new nodes in this finding, so that their brief downtime is not reported separately.
         nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
-    def _is_being_rebuilt(self, folder: HostFolder) -> bool:
+    def _is_folder_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
-        names, now = self._node_names_in(folder), trio.current_time()
+        names, now = self._node_names_in_folder(folder), trio.current_time()
         children = [one for one in self._supervisor.children if one.name in names and one.is_replaceable]
         if any(one.name in self._failed_replacements or one.name in self._folders.layout.leaving for one in children):
             return False
@@ -291,7 +291,7 @@ class FolderMonitor:
         with suppress(TrilithError):
             facts = await self._read_status()
             failed = [one for one in self._folders.folders if one.failure]
-            names = {name for one in failed for name in self._node_names_in(one)}
+            names = {name for one in failed for name in self._node_names_in_folder(one)}
             if (facts.get("under_replicated") or {}).get("unreachable"):
                 self._needed_failed_folders = failed
             voters = [one for one in facts["members"] if not one["joining"]]
@@ -299,7 +299,7 @@ class FolderMonitor:
             is_spare = failed != self._needed_failed_folders and 2 * len(others) > len(voters)
             for child in [child for child in self._supervisor.children if child.name in names]:
                 if is_spare:
-                    await self._supervisor.stop_for_failed_drive(child)
+                    await self._supervisor.stop_node_on_failed_drive(child)
                 elif child.is_drive_failed:
                     child.start_requested.set()
             self._to_close = failed if is_spare else []
@@ -308,13 +308,15 @@ class FolderMonitor:
         await trio.sleep(TROUBLE_SCAN_INTERVAL_S)
         self._is_handling_failed_drives = False
 
-    def _node_names_in(self, folder: HostFolder | None) -> tuple[str, ...]:
+    def _node_names_in_folder(self, folder: HostFolder | None) -> tuple[str, ...]:
         names = (child.name for child in self._supervisor.children)
-        return tuple(sorted(name for name in names if folder and self._folders.folder_of(name) is folder))
+        return tuple(sorted(name for name in names if folder and self._folders.folder_of_node(name) is folder))
 
     async def _read_status(self) -> dict[str, Any]:
         def request() -> dict[str, Any]:
-            with Client(local_root_access(self._config, self._supervisor.endpoints.operator), attempts=1) as client:
+            with Client(
+                local_root_connection_settings(self._config, self._supervisor.endpoints.operator), attempts=1
+            ) as client:
                 return decode(client.call("GET", "/status"), dict[str, Any])
 
         return await trio.to_thread.run_sync(request, abandon_on_cancel=True)
@@ -322,10 +324,12 @@ class FolderMonitor:
     # ---- replacements, and additional drives
 
     @property
-    def _is_reshape_due(self) -> bool:
-        return self._folders.needs_reshape and trio.current_time() >= self._next_attempt_at.get(_RESHAPE_KEY, -math.inf)
+    def _is_layout_change_due(self) -> bool:
+        return self._folders.needs_layout_change and trio.current_time() >= self._next_attempt_at.get(
+            _RESHAPE_KEY, -math.inf
+        )
 
-    async def _run_next_task(self) -> None:
+    async def _run_next_recovery_or_layout_task(self) -> None:
         """Replace one failed node, or else reshape the server. Only one task runs at a time, because each may change
         the members."""
         with suppress(TrilithError):
@@ -333,13 +337,13 @@ class FolderMonitor:
             if (
                 facts["leader"]
                 and not await self._check_and_replace_nodes(suspects, facts)
-                and self._is_reshape_due
+                and self._is_layout_change_due
                 and facts["ready"]
             ):
-                await self._reshape()
+                await self._change_server_layout()
         self._is_busy = False
 
-    async def _reshape(self) -> None:
+    async def _change_server_layout(self) -> None:
         self._added_folders += [one for one in self._folders.new_folders if one not in self._added_folders]
         try:
             await run_task_in_subprocess(
@@ -347,7 +351,7 @@ class FolderMonitor:
             )
         except (TrilithError, OSError) as error:
             self._failures[_RESHAPE_KEY] += 1
-            self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after(
+            self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after_failures(
                 self._failures[_RESHAPE_KEY]
             )
             # Do not report the first failure of the layout change, which a leader election may cause.
@@ -395,11 +399,11 @@ class FolderMonitor:
 
         That is the case if its last replacement was interrupted, or if its old drive is mounted again.
         """
-        folder = self._folders.folder_of(child.name)
+        folder = self._folders.folder_of_node(child.name)
         return node.get("state") == "new_disk" or bool(folder and child.name in folder.scan.replacing)
 
     async def _replace_node(self, child: SupervisedNode) -> None:
-        name, folder = child.name, self._folders.folder_of(child.name)
+        name, folder = child.name, self._folders.folder_of_node(child.name)
         path = enclosing_minio_folder(folder.path) if folder else ""
         self._rebuilding_until[name] = math.inf
         self._supervisor.changed.set()
@@ -407,7 +411,7 @@ class FolderMonitor:
             await run_task_in_subprocess(self._config, ReplaceNode(name))
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
-            self._next_attempt_at[name] = trio.current_time() + RETRY.delay_after(self._failures[name])
+            self._next_attempt_at[name] = trio.current_time() + RETRY.delay_after_failures(self._failures[name])
             # Not a failure: the owner is replacing the node manually.
             if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):
                 text = f"the server could not rebuild the data on {path} yet ({name}: {error})"

@@ -72,7 +72,7 @@ def locate_nodes(
 ) -> NodePlacement:
     """Find the location of each node in the `given` folders. `recorded` has the locations that the last call
     returned."""
-    previous = _previous_locations(nodes, recorded, given)
+    previous = _previous_node_locations(nodes, recorded, given)
     locations: dict[str, NodeLocation] = {}
     for name in (node.name for node in nodes):
         holders = [folder for folder in given if name in given[folder].nodes]
@@ -126,7 +126,7 @@ def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequen
     return any(one is not None and mount.is_mounted_like(one) for one in map(mounts.get, used))
 
 
-def _previous_locations(
+def _previous_node_locations(
     nodes: Sequence[Server], recorded: Mapping[str, NodeLocation], given: Mapping[str, FolderContents]
 ) -> dict[str, NodeLocation]:
     """Return the previous locations of the nodes that were in the server's folders.

@@ -23,7 +23,7 @@ from cluster.host_files import COPY_FILE, HOST_FILES
 from cluster.identity import Credentials
 from cluster.local.public import CA_CERTIFICATE, CA_KEY, CERTIFICATE
 from cluster.local.settings import SHARED_SETTINGS
-from cluster.local.setup import is_inside_cluster_folder, referenced_files
+from cluster.local.setup import files_referenced_by_config, is_inside_cluster_folder
 from cluster.sealing import ClusterKeys
 from cluster.text import decode_json, decode_text
 from cluster.work_folder import host_file_names
@@ -58,7 +58,7 @@ class HostFilesCopy(msgspec.Struct, frozen=True):
         return f"Copy({self.generation}, [hidden])"
 
 
-def read_copy(folder: Path) -> HostFilesCopy | None:
+def read_cluster_copy_file(folder: Path) -> HostFilesCopy | None:
     """Read the `cluster.copy` file of a folder. Returns None if it is missing or damaged."""
     with suppress(OSError, *UNDECODABLE):
         data = (folder / COPY_FILE).read_bytes()
@@ -68,7 +68,7 @@ def read_copy(folder: Path) -> HostFilesCopy | None:
     return None
 
 
-def write_copy(folder: Path, copy: HostFilesCopy) -> None:
+def write_cluster_copy_file(folder: Path, copy: HostFilesCopy) -> None:
     body = msgspec.msgpack.encode(copy)
     write_file(folder / COPY_FILE, blake3(body).digest() + body, 0o600)
 
@@ -81,7 +81,11 @@ def read_host_files(folder: Path, expected: Iterable[str] = ()) -> Files:
     """
     files = _read_named_files(folder, {*host_file_names(folder), *expected})
     if (config := config_from_files(files)) is not None:
-        named = (*msgspec.structs.astuple(config.identity), config.metrics.token_file, *referenced_files(config))
+        named = (
+            *msgspec.structs.astuple(config.identity),
+            config.metrics.token_file,
+            *files_referenced_by_config(config),
+        )
         files |= _read_named_files(folder, {*filter(is_inside_cluster_folder, named)} - files.keys())
     return files
 
@@ -152,7 +156,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
         return len(flips) == 1 or is_cut or has_zeros or not was_written
     if is_cut:
         return not (was_written and found.endswith(b"\n") and new.api and new.steward == old.steward)
-    return is_flipped and not (was_written and _without_settings(old) == _without_settings(new))
+    return is_flipped and not (was_written and _config_without_settings(old) == _config_without_settings(new))
 
 
 def is_deleted_on_purpose(name: str, files: Files, written: Container[str]) -> bool:
@@ -170,7 +174,7 @@ def is_deleted_on_purpose(name: str, files: Files, written: Container[str]) -> b
     return os.path.isabs(moved) and os.path.exists(moved)
 
 
-def drops_all_keys(before: bytes, found: bytes) -> bool:
+def drops_all_cluster_keys(before: bytes, found: bytes) -> bool:
     """Return whether a changed `cluster.key` contains none of the previous keys. Does no I/O."""
     old, new = parse_cluster_keys(before), parse_cluster_keys(found)
     return bool(old and new) and old.isdisjoint(new)
@@ -195,7 +199,7 @@ def _is_valid_key_file(name: str, content: bytes) -> bool:
     return True
 
 
-def _without_settings(config: Config) -> Config:
+def _config_without_settings(config: Config) -> Config:
     """Return the configuration with its user-editable settings reset, for comparison.
 
     A person may change one digit of a setting, which would look like a flipped bit.

@@ -16,7 +16,7 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 from cluster.linux import fcntl
 from cluster.local.supervisor import hold_supervisor_lock
-from cluster.work_folder import RUN_NAME, is_private, is_supervised, work_folder_roots
+from cluster.work_folder import RUN_NAME, has_running_supervisor, is_private_folder, work_folder_roots
 
 _ABANDONED_AFTER_S = 600.0
 
@@ -34,25 +34,25 @@ def open_work_folder(identities: Collection[str]) -> Iterator[Path]:
     for other in root.iterdir():  # delete abandoned work folders, because they contain keys
         with suppress(OSError):
             is_old = not other.is_symlink() and time.time() - other.stat().st_mtime > _ABANDONED_AFTER_S
-            if is_old and other != left and not is_supervised(other):
-                _remove(other)
+            if is_old and other != left and not has_running_supervisor(other):
+                _remove_work_folder(other)
     work = left or Path(tempfile.mkdtemp(prefix="", dir=root))
     with ExitStack() as stack:
         stack.callback(os.close, held := os.open(root, os.O_RDONLY | os.O_CLOEXEC))
         fcntl.flock(held, fcntl.LOCK_SH)  # systemd-tmpfiles then leaves the folder alone (tmpfiles.d(5))
         stack.enter_context(hold_supervisor_lock(work / RUN_NAME))
-        stack.callback(_remove, work)
+        stack.callback(_remove_work_folder, work)
         yield work
 
 
-def set_lookup_links(work: Path, keys: Collection[str]) -> None:
+def set_work_folder_links(work: Path, keys: Collection[str]) -> None:
     """Create a symbolic link to the work folder under each name in `keys`, and remove all other links to it."""
     for link in work.parent.iterdir():
         with suppress(OSError):
             if link.name not in keys and link.readlink() == work:
                 link.unlink()
     for key in keys:
-        if not is_supervised(work.parent / key):
+        if not has_running_supervisor(work.parent / key):
             set_link(work.parent / key, work)
 
 
@@ -64,8 +64,8 @@ def set_link(link: Path, target: Path) -> None:
         new.replace(link)
 
 
-def _remove(work: Path) -> None:
-    set_lookup_links(work, ())
+def _remove_work_folder(work: Path) -> None:
+    set_work_folder_links(work, ())
     shutil.rmtree(work, ignore_errors=True)
 
 
@@ -73,7 +73,7 @@ def _find_work_root() -> Path:
     for root in (candidates := work_folder_roots(os.geteuid())):
         with suppress(OSError):
             root.mkdir(mode=0o700, exist_ok=True)
-            if is_private(root, os.geteuid()) and os.access(root, os.W_OK) and free_bytes(root) >= MIB:
+            if is_private_folder(root, os.geteuid()) and os.access(root, os.W_OK) and free_bytes(root) >= MIB:
                 return root.resolve()
     names = ", ".join(str(root.parent) for root in candidates)
     raise Refused(

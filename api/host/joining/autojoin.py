@@ -2,8 +2,8 @@
 containers.
 
 The hosts authenticate each other by a shared secret (`shared_secret`). A host that is not part of the cluster yet is a
-**newcomer**. It first joins (`newcomer`), and then lets others join (`admit_newcomers`). The supervisor runs as a child
-process, so it never has the CA's key, which this process uses for invitations.
+**newcomer**. It first joins (`newcomer`), and then lets others join (`admit_waiting_hosts`). The supervisor runs as a
+child process, so it never has the CA's key, which this process uses for invitations.
 
 Every host of the cluster admits newcomers, by these rules:
 * An invitation is open only while a listed host reports that it is a newcomer, and only for that host.
@@ -26,13 +26,13 @@ import trio
 from api.client.terminal import print_message, unwrap_interrupt
 from api.core.data.nodes import Nodes
 from api.host.joining.invite import invitation_lock, new_invitation, sync_member_files
-from api.host.joining.newcomer import JoiningHost, printing_errors, run_blocking_step
+from api.host.joining.newcomer import JoiningHost, print_and_suppress_errors, run_blocking_step
 from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers
 from api.host.joining.protocol import Acknowledged, GetNewcomer, JoinCompleted, JoinRequest, Request, Response
 from api.host.joining.settings import apply_settings
-from api.host.run import apply_at_start
+from api.host.run import apply_declarations_at_start
 from api.host.spec import HostSpec
-from api.host.waiting_port import serve_while_waiting
+from api.host.waiting_port import serve_503_while_waiting
 from api.operator.admin import action
 from api.operator.admin.hosts.locations import hosts_of_disks, read_members
 from api.runtime.server.sockets import bind
@@ -41,7 +41,7 @@ from cluster import log
 from cluster.backoff import Backoff
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable, suppress_refused
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.local.create import ClusterOptions
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hosts import is_own_hostname, is_this_host
@@ -50,7 +50,7 @@ from cluster.local.restored import JOINING_FILE
 from cluster.local.supervisor import load_supervisor_config, supervisor_pid
 from cluster.local.takeover import refuse_minio_data
 from cluster.local.waiting import mark_folder_as_waiting_for_hosts
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 from cluster.process import write_pid
 from cluster.tasks import open_unwrapping_nursery
 from cluster.work_folder import RUN_NAME, work_folder_if_running
@@ -65,7 +65,7 @@ It limits each host of a large cluster to two connection attempts per second.
 """
 
 
-def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
+def run_autojoin_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Path | None) -> int:
     """Run this host as one of the listed `hosts` until a signal arrives, and return the supervisor's exit code.
 
     `settings` is a file for `apply_settings`. Raises Refused if the folder contains other data, or if the host list or
@@ -85,7 +85,7 @@ def run_listed_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     return 0
 
 
-class WaitingPort:
+class JoinWaitReporter:
     """Reports why this host is waiting to join: to probes and clients on the object port, in the log, and to
     `on_reason`."""
 
@@ -93,7 +93,7 @@ class WaitingPort:
         self._reason = "this host is starting"
         self.on_reason: Callable[[str], None] = lambda _reason: None
 
-    def report(self, reason: str) -> None:
+    def report_wait_reason(self, reason: str) -> None:
         """Set the reason why this host is waiting, and print it if it has changed."""
         if reason != self._reason:
             self.on_reason(reason)
@@ -104,7 +104,7 @@ class WaitingPort:
         """Answer requests at `listen` with the reason why this host is waiting, until cancelled."""
         with suppress(Refused):  # the supervisor reports a port that cannot be opened
             bound = bind(listen, shared=True)  # lets the supervisor bind the port while closed connections linger
-            await serve_while_waiting(bound, lambda: self._reason, 1)
+            await serve_503_while_waiting(bound, lambda: self._reason, 1)
 
 
 def _refuse_single_machine_cluster(folder: Path, hosts: str) -> None:
@@ -113,7 +113,11 @@ def _refuse_single_machine_cluster(folder: Path, hosts: str) -> None:
     No other host could reach that cluster, so this host would serve different objects than the other hosts.
     """
     with suppress_refused("BadConfig"):  # the supervisor reports a configuration that is not valid
-        if len(read_hosts(hosts)) > 1 and (folder / FILE_NAME).is_file() and not uses_tcp(load(folder / FILE_NAME)):
+        if (
+            len(read_hosts(hosts)) > 1
+            and (folder / FILE_NAME).is_file()
+            and not any_node_uses_tcp(load(folder / FILE_NAME))
+        ):
             raise Refused(
                 "ClusterExists",
                 f"{folder} has a cluster of its own, which no other host can reach. To join the others, use an empty "
@@ -131,16 +135,18 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
 
     On cancellation, terminates the supervisor and waits for it to exit.
     """
-    folder, port, joined = spec.folder, WaitingPort(), trio.Event()
+    folder, port, joined = spec.folder, JoinWaitReporter(), trio.Event()
     async with open_unwrapping_nursery() as nursery:
         async with open_unwrapping_nursery() as waiting, AsyncExitStack() as marked:
             if not (folder / FILE_NAME).exists():
                 port.on_reason = marked.enter_context(mark_folder_as_waiting_for_hosts(folder))
-            waiting.start_soon(port.run, join_listen(spec.listen or ClusterOptions.listen, ClusterOptions.port))
-            peers = Peers(hosts, await _find_own_name(hosts, port), secret_file)
-            arrival = JoiningHost(spec, peers, port.report)
+            waiting.start_soon(
+                port.run, format_listen_address(spec.listen or ClusterOptions.listen, ClusterOptions.port)
+            )
+            peers = Peers(hosts, await _find_own_name_in_host_list(hosts, port), secret_file)
+            arrival = JoiningHost(spec, peers, port.report_wait_reason)
             if (folder / JOINING_FILE).exists() or not (folder / FILE_NAME).exists():
-                nursery.start_soon(arrival.answer_polls, joined)
+                nursery.start_soon(arrival.answer_polls_from_peers, joined)
                 await arrival.create_or_join_cluster()
             waiting.cancel_scope.cancel()
         if settings is not None:
@@ -157,14 +163,14 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
                 write_pid(folder / RUN_NAME / AUTOJOIN_FILE, os.getpid())
 
         async def join_and_admit_others() -> None:
-            while not _has_started(folder, supervisor):  # noqa: ASYNC110 - polls another process
+            while not _has_supervisor_started(folder, supervisor):  # noqa: ASYNC110 - polls another process
                 await trio.sleep(_POLL_S)
             if is_joining:
                 await arrival.finish_joining()
             joined.set()
             if spec.apply_file:
-                nursery.start_soon(_apply_when_all_joined, folder, peers, spec.apply_file)
-            await admit_newcomers(folder, peers)
+                nursery.start_soon(_apply_file_when_all_hosts_joined, folder, peers, spec.apply_file)
+            await admit_waiting_hosts(folder, peers)
 
         nursery.start_soon(join_and_admit_others)
         code = await supervisor.wait()
@@ -172,7 +178,7 @@ async def _run_host(spec: HostSpec, hosts: str, secret_file: Path, settings: Pat
     return code
 
 
-async def _find_own_name(hosts: str, port: WaitingPort) -> str:
+async def _find_own_name_in_host_list(hosts: str, port: JoinWaitReporter) -> str:
     """Return this host's name in the host list, waiting until one of the names resolves to this host.
 
     Raises Refused (BadHosts) if the list is not valid.
@@ -184,16 +190,18 @@ async def _find_own_name(hosts: str, port: WaitingPort) -> str:
         return next(chain(filter(is_own_hostname, names), filter(is_this_host, names)), "")
 
     while not (found := await run_blocking_step(find, names := read_hosts(hosts))):
-        port.report(f"none of {', '.join(names)} is this host; trying again, because names may not resolve yet")
+        port.report_wait_reason(
+            f"none of {', '.join(names)} is this host; trying again, because names may not resolve yet"
+        )
         await trio.sleep(RETRY_S)
     return found
 
 
-def _has_started(folder: Path, supervisor: trio.Process) -> bool:
+def _has_supervisor_started(folder: Path, supervisor: trio.Process) -> bool:
     return supervisor_pid(folder) == supervisor.pid and (work_folder_if_running(folder) / ENDPOINTS_FILE).exists()
 
 
-async def _apply_when_all_joined(folder: Path, peers: Peers, file: str) -> None:
+async def _apply_file_when_all_hosts_joined(folder: Path, peers: Peers, file: str) -> None:
     """Apply the declarations file once all hosts have joined, because an erasure coding may need their disks."""
     config = load_supervisor_config(folder)
     async with action.connect_to_cluster(config) as (meta, nodes):
@@ -203,7 +211,7 @@ async def _apply_when_all_joined(folder: Path, peers: Peers, file: str) -> None:
                 if {*peers.names()} <= current | removed:
                     with suppress_refused("NotApplied"):
                         await run_blocking_step(
-                            apply_at_start, file, load_supervisor_config(folder), read_endpoints(folder)
+                            apply_declarations_at_start, file, load_supervisor_config(folder), read_endpoints(folder)
                         )
                         return
                     print_message(f"{file} could not be applied; trying again in {RETRY_S_MAX:.0f} s")
@@ -215,16 +223,16 @@ async def _terminate(process: trio.Process) -> None:
     process.terminate()
 
 
-async def admit_newcomers(folder: Path, peers: Peers) -> None:
+async def admit_waiting_hosts(folder: Path, peers: Peers) -> None:
     """Poll the other listed hosts, and invite those that have not joined yet, until cancelled."""
     failures, has_followed = 0, False
     while True:
         failures += 1
-        pause_s = Backoff(RETRY_S, RETRY_S_MAX).delay_after(failures)
-        with printing_errors():
+        pause_s = Backoff(RETRY_S, RETRY_S_MAX).delay_after_failures(failures)
+        with print_and_suppress_errors():
             if newcomers := (await peers.poll_hosts()).newcomers:
                 has_followed = False
-                await _invite_newcomers(folder, peers, newcomers)
+                await _invite_waiting_hosts(folder, peers, newcomers)
             if not has_followed and not (has_followed := await _try_sync_member_files(folder)):
                 await trio.sleep(pause_s)
                 continue
@@ -256,7 +264,7 @@ async def _try_sync_member_files(folder: Path) -> bool:
     return False
 
 
-async def _invite_newcomers(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
+async def _invite_waiting_hosts(folder: Path, peers: Peers, newcomers: Collection[str]) -> None:
     """Keep an invitation open until all hosts that wait to join have joined.
 
     May raise TrilithError and OSError, also inside exception groups.

@@ -8,7 +8,7 @@ number too.
 from copy import replace
 
 from api.client.terminal import print_message
-from api.core.data.coding.bucket_schemes import buckets_by_scheme, has_explicit_scheme
+from api.core.data.coding.bucket_schemes import buckets_by_scheme, has_owner_chosen_scheme
 from api.host.restarts import RestartWaiter
 from api.host.session import run_with_admin
 from api.host.sharing import ChangePublisher
@@ -16,7 +16,7 @@ from api.operator.admin.action import Admin
 from api.steward.host_sync.items import SETTING_PREFIX
 from cluster.config import Config
 from cluster.errors import TrilithError, suppress_refused
-from cluster.local.first_layout import was_created_as_server
+from cluster.local.first_layout import was_created_by_server_command
 from cluster.local.server_layout import COPIES, change_layout
 from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.model import Replicated
@@ -26,7 +26,7 @@ MANUAL_COPIES_ADVICE = "run `trilith settings set copies=3`, and `trilith bucket
 
 def should_raise_copies(config: Config) -> bool:
     """Return whether the cluster is raised to three copies when its third host joins."""
-    return config.copies < COPIES and was_created_as_server(config)
+    return config.copies < COPIES and was_created_by_server_command(config)
 
 
 def raise_to_three_copies(config: Config) -> None:
@@ -37,7 +37,7 @@ def raise_to_three_copies(config: Config) -> None:
 
     async def change_buckets(admin: Admin) -> None:
         for name in (await buckets_by_scheme(admin.meta)).get(Replicated(config.copies), ()):
-            if not await has_explicit_scheme(admin.meta, name):
+            if not await has_owner_chosen_scheme(admin.meta, name):
                 with suppress_refused("NoSuchBucket"):
                     await admin.meta.commit(SetScheme(bucket=name, scheme=Replicated(COPIES)))
 

@@ -32,7 +32,7 @@ from api.host.joining.protocol import (
     verify_request,
 )
 from cluster.containment import log_or_reraise_connection_error
-from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, error_from_wire
 from cluster.ports import resolve_listen_address
 
 REQUEST_TIMEOUT_S = 10.0
@@ -127,7 +127,7 @@ class InvitationServer:
         self._connections += 1
         stream = trio.SSLStream(plain, self._context, server_side=True)
         try:
-            await self._exchange(stream)
+            await self._exchange_request_and_response(stream)
         # `log_or_reraise_connection_error` re-raises the errors that must propagate.
         except BaseException as error:  # noqa: BLE001
             log_or_reraise_connection_error(
@@ -137,7 +137,7 @@ class InvitationServer:
             self._connections -= 1
             await trio.aclose_forcefully(stream)
 
-    async def _exchange(self, stream: Stream) -> None:
+    async def _exchange_request_and_response(self, stream: Stream) -> None:
         nonce = secrets.token_bytes(NONCE_BYTES)
         with trio.fail_after(REQUEST_TIMEOUT_S):
             await _send(stream, nonce)
@@ -191,7 +191,7 @@ class InvitationConnection:
                 "hosts",
             ) from error
         if isinstance(found, Failure):
-            raise from_wire(found.error)
+            raise error_from_wire(found.error)
         return found
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.core.data.coding.bucket_schemes import schemes_in_use
+from api.core.data.coding.bucket_schemes import storage_schemes_in_use
 from api.core.data.nodes import Nodes
 from api.core.data.space import disks_in_use, disks_missing_after_restore
 from api.host.joining.protocol import (
@@ -41,9 +41,9 @@ from api.operator.admin.hosts.locations import (
     invited_members,
     member_to_move,
     read_members,
-    why_replacement_is_weaker,
+    why_new_disks_protect_less,
 )
-from api.steward.host_sync.items import read_item
+from api.steward.host_sync.items import read_shared_item
 from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
 from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
 from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, dump, parse_address
@@ -54,11 +54,11 @@ from cluster.identity import issue_node_certificate, read_cluster_keys, read_cre
 from cluster.limits import HOST_APIS_MAX, HOST_DISKS_MAX
 from cluster.local import public
 from cluster.local.api_processes import additional_api_names
-from cluster.local.first_layout import LAYOUTS, was_created_as_server
+from cluster.local.first_layout import LAYOUTS, was_created_by_server_command
 from cluster.local.hosts import local_nodes_only
 from cluster.local.restored import find_restore_record
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
-from cluster.ports import FIRST_NODE_PORT, NODE_PORT_COUNT, is_loopback, join_listen, parse_listen
+from cluster.ports import FIRST_NODE_PORT, NODE_PORT_COUNT, format_listen_address, is_loopback, parse_listen_address
 from cluster.text import plural
 from metaraft.members.resize import next_member_name
 from metaraft.protocol.addresses import config_with_membership, load_cached_membership
@@ -149,11 +149,11 @@ class Invitation:
             return ClusterOrigin(self._config.cluster_id, find_restore_record(Path(self._config.base)))
         async with self._lock:
             if isinstance(request, JoinCompleted):
-                self._record_joined(request.address)
+                self._record_host_joined(request.address)
                 return Acknowledged()
             return await self._admit_host(request)
 
-    def _record_joined(self, host: str) -> None:
+    def _record_host_joined(self, host: str) -> None:
         if host not in self._joined:
             self._joined.add(host)
             self._report(f"{host} has joined")
@@ -176,7 +176,7 @@ class Invitation:
                 "InvitationUsed",
                 f"the invitation was for {hosts} joining: {others}. Create a new invitation with `trilith host add`",
             )
-        await require_reachable(join)
+        await require_joining_host_reachable(join)
         members = await read_members(self._meta, self._config)
         info = await self._nodes.space.read(since=trio.current_time())
         disks = hosts_of_disks(info)
@@ -192,7 +192,7 @@ class Invitation:
             if (lost := self.lost) is not None:  # revoke the lost host first, because the new host may have its address
                 await self._require_enough_disks(lost, join, info)
                 await revoke_host_keys(self._config, self._meta, {*lost.addresses, *lost.members}, lost.chunkds)
-            assignment = self._assign_nodes(join, members, [disk.node for disk in info.disks], returning)
+            assignment = self._assign_nodes_to_host(join, members, [disk.node for disk in info.disks], returning)
             self._assignments[join.address] = assignment
             self._report(f"{join.address} is joining")
         grant = await trio.to_thread.run_sync(self._issue_certificates_and_config, join, assignment, members)
@@ -202,12 +202,12 @@ class Invitation:
         certificates = map(str.encode, grant.certificates.values())
         files[REGISTRY_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
         return msgspec.structs.replace(
-            grant, tls_files=files, first_layout=LAYOUTS[was_created_as_server(self._config)]
+            grant, tls_files=files, first_layout=LAYOUTS[was_created_by_server_command(self._config)]
         )
 
     async def _require_enough_disks(self, lost: LostHost, join: JoinRequest, info: SpaceInfo) -> None:
-        buckets = await schemes_in_use(MetaCalls(self._meta, self._config.timings))
-        if reason := why_replacement_is_weaker(lost, join.zone, join.disks, info.disks, buckets):
+        buckets = await storage_schemes_in_use(MetaCalls(self._meta, self._config.timings))
+        if reason := why_new_disks_protect_less(lost, join.zone, join.disks, info.disks, buckets):
             self._report(f"with the disks of {join.address}, {reason}")
             if not self._force:
                 advice = "Join with more disks, in a zone of their own, or invite with `trilith host replace --force`"
@@ -232,7 +232,7 @@ class Invitation:
                 )
         return found
 
-    def _assign_nodes(
+    def _assign_nodes_to_host(
         self, join: JoinRequest, members: Collection[MemberLocation], chunkds: Iterable[str], returning: dict[int, str]
     ) -> HostAssignment:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
@@ -332,9 +332,9 @@ async def public_certificate_files(config: Config, meta: MetaClient, hosts: list
     if public.has_own_client_facing_ca(folder):
         public.add_certificate_names(folder, hosts)
         if shared is not None:
-            changes = {CERTIFICATE: read_item(config, CERTIFICATE)}
+            changes = {CERTIFICATE: read_shared_item(config, CERTIFICATE)}
             await share_items(config, meta, own_decryption_key(config), changes, shared.versions)
-    return public.read_public_files(folder)
+    return public.read_client_facing_tls_files(folder)
 
 
 def _validate_join_request(join: JoinRequest) -> None:
@@ -358,7 +358,7 @@ def _validate_join_request(join: JoinRequest) -> None:
         raise Refused("BadRequest", f"a joining host must send a public key for each of the roles {', '.join(ROLES)}")
 
 
-async def require_reachable(join: JoinRequest) -> None:
+async def require_joining_host_reachable(join: JoinRequest) -> None:
     """Check that each port of a joining host accepts connections.
 
     Raises Refused (NotReachable) otherwise, because members that moved to that host would be unreachable.
@@ -386,11 +386,11 @@ def config_for_joining_host(
     pattern = here[0] if here else ApiConfig(name="")
 
     def listen(text: str) -> str:
-        where, port = parse_listen(text)
+        where, port = parse_listen_address(text)
         if is_loopback(where) or not pattern.insecure_listen:  # a TLS certificate is valid for one host only
-            return join_listen("127.0.0.1", port)
+            return format_listen_address("127.0.0.1", port)
         # The same wildcard address that this host listens on.
-        return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104
+        return format_listen_address(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104
 
     _, api, steward = host_node_names(number)
     config = config_with_membership(config, load_cached_membership(config))

@@ -31,7 +31,7 @@ from api.operator.admin.hosts.locations import (
     describe_host_fault_tolerance,
     find_lost_host,
     hosts_of_disks,
-    publish_addresses,
+    publish_chunk_daemon_addresses,
     read_members,
     require_unshared_member_keys,
 )
@@ -42,8 +42,8 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import make_self_signed_certificate
 from cluster.local.hints import status_command, trilith_executable
 from cluster.local.hosts import LISTEN_FILE, own_host_address
-from cluster.local.sections import set_member_address, write_members
-from cluster.local.supervisor import RUN_NAME, request_removal
+from cluster.local.sections import set_member_address, write_member_sections
+from cluster.local.supervisor import RUN_NAME, request_node_removal
 from cluster.ports import free_node_ports
 from cluster.text import human_seconds, plural
 from cluster.work_folder import INNER_NAME, server_folders
@@ -178,7 +178,7 @@ async def new_invitation(
     members = await sync_member_files(meta, config)
     wanted = await _target_member_count(meta, wanted, len(members))
     info = await nodes.space.read(since=trio.current_time())
-    await publish_addresses(meta, config, info)
+    await publish_chunk_daemon_addresses(meta, config, info)
     info = await nodes.space.read(since=trio.current_time())
     lost = None if replace is None else find_lost_host(replace, members, info, nodes.status())
     if lost is not None:
@@ -192,7 +192,9 @@ def update_members_in_config(config: Config, members: Collection[MemberLocation]
     Returns the previous configuration of the members that moved. Raises Refused (BadConfig) if the file is not valid.
     """
     moved, addresses = [], {member.name: member.address for member in members}
-    for known in write_members(config.base, config_with_membership(config, load_cached_membership(config))).member:
+    for known in write_member_sections(
+        config.base, config_with_membership(config, load_cached_membership(config))
+    ).member:
         new_address = addresses.get(known.name)
         if isinstance(new_address, TcpAddress) and new_address != parse_address(
             known.dial or known.listen, config.base
@@ -242,7 +244,7 @@ async def remove_moved_members(config: Config, members: Iterable[MemberLocation]
     """
     removed = []
     for name, folder in _find_moved_members(config, members):
-        request_removal(Path(config.base, RUN_NAME), name)
+        request_node_removal(Path(config.base, RUN_NAME), name)
         # On a timeout, the next invitation tries again to remove the member.
         with trio.move_on_after(MEMBER_EXIT_TIMEOUT_S):
             while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock

@@ -35,7 +35,7 @@ from api.client.terminal import print_message, print_result
 from api.host.admin.disks import NewDiskOptions, add_daemon, change_disk
 from api.host.admin.replace_member import replace_member
 from api.host.admin.voters import add_member
-from api.host.background import start_detached, stop_cluster
+from api.host.background import start_supervisor_detached, stop_cluster
 from api.host.first_start import public_endpoint
 from api.host.joining.exchange import connect_to_invitation
 from api.host.joining.invite import update_members_in_config
@@ -50,13 +50,13 @@ from api.host.joining.protocol import (
     JoinToken,
 )
 from api.host.recovery.quorum import find_voters
-from api.host.recovery.returning import is_old_disk, refuse_newer_state
+from api.host.recovery.returning import is_disk_of_old_cluster, refuse_if_newer_metadata_survives
 from api.host.recovery.surviving_files import (
     SurvivingFiles,
     find_disks,
     find_sources,
     next_aside_folder,
-    require_unused,
+    require_folders_unused,
     set_files_aside,
 )
 from api.host.session import run_with_cluster
@@ -64,14 +64,14 @@ from api.host.spec import HostSpec
 from api.operator.admin.hosts.locations import MemberLocation, describe_host_fault_tolerance, read_members
 from api.operator.admin.schema import DiskRemoval
 from chunkd.adopt import adopt
-from chunkd.store.layout import read_format, require_empty
+from chunkd.store.layout import read_format, require_empty_folder
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.host_files import FIRST_LAYOUT_FILE
 from cluster.identity import make_key_pair, peer_role
-from cluster.local.api_processes import default_api_count, record_automatic_api_count
+from cluster.local.api_processes import default_api_process_count, record_automatic_api_count
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hints import recover_command, status_command, trilith_executable
@@ -82,7 +82,7 @@ from cluster.local.supervisor import (
     hold_supervisor_lock,
     load_supervisor_config,
     supervisor_pid,
-    wait_until_saved_to_drives,
+    wait_until_host_files_saved,
 )
 from cluster.node_keys.peer_check import FILE_NAME as REGISTRY_FILE
 from cluster.ports import free_node_ports, require_reachable_name, resolve_listen_address
@@ -137,19 +137,21 @@ def fetch_and_write_host_files(
     """
     require_utf8_path(folder)
     refuse_unfinished_recovery(folder)
-    state = _read_state(folder)
+    state = _read_join_state(folder)
     if state is None or state.grant is None:
         state = _prepare_join(token, folder, state, disks, discard_newer=discard_newer)
-        state = _request_certificates_and_config(token, folder, state, listen, zone, apis or default_api_count())
+        state = _request_certificates_and_config(
+            token, folder, state, listen, zone, apis or default_api_process_count()
+        )
     elif not {*map(os.path.realpath, disks)} <= {*map(os.path.realpath, state.disks)}:
         raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
-    _write_files(folder, state, state.grant)
+    _write_config_and_key_files(folder, state, state.grant)
 
 
 def start_supervisor(folder: Path) -> None:
     """Start this host in the background, and retry if the start fails for a transient reason."""
-    _retry_transient(partial(_start_supervisor, folder))
+    _retry_on_transient_error(partial(_start_supervisor, folder))
 
 
 def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bool:
@@ -157,16 +159,16 @@ def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bo
 
     Returns whether all processes of this host are running.
     """
-    state = _read_state(folder)
+    state = _read_join_state(folder)
     assert state is not None
     assert state.grant is not None
     _add_disks(folder, state, state.grant)
     for port, member in zip(state.ports[1:BASE_PORT_COUNT], state.grant.members, strict=False):
         print_message(f"moving the metadata member {member} to this host")
-        _retry_transient(partial(_move_member, folder, member, TcpAddress(state.address, port)))
+        _retry_on_transient_error(partial(_move_member, folder, member, TcpAddress(state.address, port)))
     if added := state.grant.new_member:
         print_message(f"adding the metadata member {added}")
-        _retry_transient(
+        _retry_on_transient_error(
             lambda: add_member(load_supervisor_config(folder), added, str(TcpAddress(state.address, state.ports[1])))
         )
     for chunkd in state.grant.removed:
@@ -174,11 +176,11 @@ def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bo
     config = load_supervisor_config(folder)
     members = _read_members(config)
     update_members_in_config(config, members)
-    record_automatic_api_count(config, None if apis else default_api_count())
-    _retry_transient(partial(_delete_state, folder))
+    record_automatic_api_count(config, None if apis else default_api_process_count())
+    _retry_on_transient_error(partial(_delete_join_state, folder))
     with suppress(TrilithError):  # the invitation may be closed, but this host has joined anyway
-        trio.run(_report_joined, token, state.address)
-    failed = _failed_services(config)
+        trio.run(_report_host_joined, token, state.address)
+    failed = _unstarted_apis_and_stewards(config)
     names = ", ".join(sorted(state.grant.certificates.keys() - failed))
     print_result(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
     if failed:
@@ -192,7 +194,7 @@ def complete_join(token: JoinToken, folder: Path, apis: int | None = None) -> bo
     return not failed
 
 
-def _failed_services(config: Config) -> dict[str, str]:
+def _unstarted_apis_and_stewards(config: Config) -> dict[str, str]:
     """Return the reason for each API process and steward of this host that has not started, by node name.
 
     The steps of a join already wait for all other nodes.
@@ -204,7 +206,7 @@ def _failed_services(config: Config) -> dict[str, str]:
     return {}
 
 
-def _read_state(folder: Path) -> JoinState | None:
+def _read_join_state(folder: Path) -> JoinState | None:
     """Return the saved state of an interrupted join, or None. Raises Corrupt (BadState) if the file cannot be
     decoded."""
     file = folder / JOINING_FILE
@@ -216,14 +218,14 @@ def _read_state(folder: Path) -> JoinState | None:
         raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
 
 
-def _delete_state(folder: Path) -> None:
+def _delete_join_state(folder: Path) -> None:
     """Delete the saved join state, after all other changes are stored on the drive.
 
     Raises Unavailable (NotStored) if the drive does not store them.
     """
-    wait_until_saved_to_drives(live := work_folder_if_running(folder))
+    wait_until_host_files_saved(live := work_folder_if_running(folder))
     (live / JOINING_FILE).unlink(missing_ok=True)
-    wait_until_saved_to_drives(live)
+    wait_until_host_files_saved(live)
 
 
 def _prepare_join(
@@ -238,7 +240,7 @@ def _prepare_join(
     used = [disk for disk in disks if has_format_file(disk)]
     new = [disk for disk in disks if disk not in used]
     for disk in new:
-        require_empty(Path(disk))
+        require_empty_folder(Path(disk))
     old = check_returning_host(token, folder, used, discard_newer=discard_newer)
     if old is None and (found := [name for name in _FILES_WRITTEN_BY_JOIN if (folder / name).exists()]):
         raise Refused(
@@ -255,7 +257,7 @@ def _prepare_join(
         else {role: (private.decode(), public.decode()) for role, (private, public) in pairs.items()}
     )
     disk_ids = {str(path): one.disk_id for path, one in old.disks.items()} if old else {}
-    state = _save_state(folder, JoinState(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
+    state = _save_join_state(folder, JoinState(keys, disks=(*disk_ids, *new), disk_ids=disk_ids))
     if old is not None:
         leave_old_cluster(old)
     return state
@@ -264,10 +266,10 @@ def _prepare_join(
 def has_stored_join_response(folder: Path) -> bool:
     """Return whether an interrupted join has stored the certificates and configuration from the inviting host, so that
     it can continue without the invitation."""
-    return (state := _read_state(folder)) is not None and state.grant is not None
+    return (state := _read_join_state(folder)) is not None and state.grant is not None
 
 
-def _save_state(folder: Path, state: JoinState) -> JoinState:
+def _save_join_state(folder: Path, state: JoinState) -> JoinState:
     write_file(folder / JOINING_FILE, msgspec.json.encode(state), 0o600)
     sync_directory(folder.parent)
     return state
@@ -303,7 +305,7 @@ def _request_certificates_and_config(
         usual = next((disk.zone for disk in old), address)  # new disks use the same zone as the host's returning disks
         return JoinState(state.keys, address, zone or usual, ports, grant, state.disks, state.disk_ids)
 
-    return _save_state(folder, trio.run(send_request))
+    return _save_join_state(folder, trio.run(send_request))
 
 
 @contextmanager
@@ -317,12 +319,12 @@ def listening_on_ports(address: str, ports: Iterable[int]) -> Iterator[None]:
         yield
 
 
-async def _report_joined(token: JoinToken, address: str) -> None:
+async def _report_host_joined(token: JoinToken, address: str) -> None:
     async with connect_to_invitation(token) as connection:
         await connection.request(JoinCompleted(address))
 
 
-def _write_files(folder: Path, state: JoinState, grant: JoinGrant) -> None:
+def _write_config_and_key_files(folder: Path, state: JoinState, grant: JoinGrant) -> None:
     """Write this host's configuration, keys and certificates. Existing files are kept, because the operator may have
     changed them."""
     tls = folder / "tls"
@@ -359,14 +361,14 @@ def _add_disks(folder: Path, state: JoinState, grant: JoinGrant) -> None:
 
 
 def _add_disk(folder: Path, new: NewDiskOptions) -> None:
-    _retry_transient(lambda: add_daemon(load_supervisor_config(folder), new, is_admitted=True))
+    _retry_on_transient_error(lambda: add_daemon(load_supervisor_config(folder), new, is_admitted=True))
 
 
 def _start_supervisor(folder: Path) -> None:
     """Start the supervisor unless it is running. If the supervisor exits, raise the error that it printed."""
     try:
         if supervisor_pid(folder) is None:
-            start_detached(HostSpec(folders=(folder,)))
+            start_supervisor_detached(HostSpec(folders=(folder,)))
     except subprocess.CalledProcessError as exited:
         found = _ERROR_LINE.search(exited.output)
         code, message = found.groups() if found else ("Failed", exited.output)
@@ -378,7 +380,7 @@ def _remove_lost_disk(folder: Path, chunkd: str) -> None:
     """Remove a disk of the lost host from the cluster, unless the disk has the last replica of a chunk."""
     print_message(f"removing {chunkd} of the lost host")
     try:
-        _retry_transient(lambda: change_disk(load_supervisor_config(folder), chunkd, DiskRemoval()))
+        _retry_on_transient_error(lambda: change_disk(load_supervisor_config(folder), chunkd, DiskRemoval()))
     except Refused as error:
         print_message(f"{chunkd} stays part of the cluster: {error.message}")
 
@@ -403,7 +405,7 @@ def _move_member(folder: Path, name: str, new_address: TcpAddress) -> None:
     replace_member(load_supervisor_config(folder), name, str(new_address))
 
 
-def _retry_transient(step: Callable[[], object]) -> None:
+def _retry_on_transient_error(step: Callable[[], object]) -> None:
     """Retry a step while it fails with a transient error, for at most `RETRY_TIMEOUT_S`. Raises the step's last
     error."""
     deadline, reported = time.monotonic() + RETRY_TIMEOUT_S, ""
@@ -444,13 +446,13 @@ def check_returning_host(
             ) from error
         raise
     restored, own = origin.restored, found.config.cluster_id if found.config else ""
-    old = [path for path, disk in found.disks.items() if is_old_disk(disk, restored)]
+    old = [path for path, disk in found.disks.items() if is_disk_of_old_cluster(disk, restored)]
     related = {found.disks[path].cluster_id for path in old} | ({restored.snapshot.cluster_id} if restored else set())
     if has_cluster and (own == origin.cluster_id or own not in related):
         raise Refused("ClusterExists", exists)
     for path, disk in found.disks.items():
         if disk.cluster_id not in (origin.cluster_id, *related):
-            require_empty(path)
+            require_empty_folder(path)
     if (
         found.config
         and _is_running(folder)
@@ -468,7 +470,7 @@ def check_returning_host(
             "instead, run `trilith down` on the recovered hosts, and "
             f"{recover_command(str(folder), disks, options=key)} here"
         )
-        refuse_newer_state(found, origin.cluster_id, restored.snapshot, advice)
+        refuse_if_newer_metadata_survives(found, origin.cluster_id, restored.snapshot, advice)
     return found
 
 
@@ -479,7 +481,7 @@ def leave_old_cluster(found: SurvivingFiles) -> None:
     if _is_running(found.folder):
         print_message(stop_cluster(found.folder))
     with hold_supervisor_lock(found.folder / RUN_NAME):
-        require_unused(found.members, found.disks)
+        require_folders_unused(found.members, found.disks)
         set_files_aside(found.folder, aside := next_aside_folder(found.folder), found.members)
     if aside.exists():
         print_message(f"the old configuration and keys are in {aside}")

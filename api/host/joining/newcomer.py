@@ -17,7 +17,7 @@ import trio
 from api.client.terminal import print_error, print_result
 from api.host.first_start import create_cluster, is_external_address
 from api.host.joining.join import complete_join, fetch_and_write_host_files, has_stored_join_response
-from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, reason_to_wait
+from api.host.joining.peers import RETRY_S, RETRY_S_MAX, Peers, reason_to_delay_cluster_creation
 from api.host.joining.protocol import GetNewcomer, Newcomer, Request, Response
 from api.host.spec import HostSpec
 from cluster.backoff import Backoff
@@ -26,7 +26,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.local.create import DRAFT_NAME
 from cluster.local.restored import JOINING_FILE, SET_ASIDE_PREFIX
 from cluster.tasks import leaf_exceptions
-from cluster.twin_files import disks_below, has_format_file
+from cluster.twin_files import find_disks_in_subfolders, has_format_file
 
 _BACKOFF = Backoff(RETRY_S, RETRY_S_MAX)
 
@@ -43,10 +43,10 @@ class JoiningHost:
         self._is_creating = False
         self._inviter = peers.names()[0]
 
-    async def answer_polls(self, complete: trio.Event) -> None:
+    async def answer_polls_from_peers(self, complete: trio.Event) -> None:
         """Tell the other hosts, when they poll, that this host wants to join. Runs until `complete` is set."""
         while not complete.is_set():
-            with printing_errors():  # the name of this host may not resolve yet
+            with print_and_suppress_errors():  # the name of this host may not resolve yet
                 await self._peers.serve(self._respond, complete)
                 return
             await trio.sleep(RETRY_S)
@@ -66,7 +66,7 @@ class JoiningHost:
                     return
                 self._inviter = sorted(inviting)[(attempt - 1) % len(inviting)]
                 self._report(f"joining the cluster of {self._inviter}")
-            with printing_errors():
+            with print_and_suppress_errors():
                 token = self._peers.token(self._inviter)
                 await run_blocking_step(
                     fetch_and_write_host_files, token, self._folder, self._peers.own, None, self._spec.disks
@@ -78,7 +78,7 @@ class JoiningHost:
         """Add this host's disks and members to the cluster. The supervisor must be running."""
         for attempt in count(1):
             self._is_joining = True
-            with printing_errors():
+            with print_and_suppress_errors():
                 await run_blocking_step(complete_join, self._peers.token(self._inviter), self._folder)
             if not (self._folder / JOINING_FILE).exists():
                 return
@@ -95,18 +95,22 @@ class JoiningHost:
     async def _back_off(self, attempt: int) -> None:
         """Back off after a failure, and let other new hosts join in the meantime."""
         self._is_joining = False
-        await trio.sleep(_BACKOFF.delay_after(attempt))
+        await trio.sleep(_BACKOFF.delay_after_failures(attempt))
 
     async def _wait_until_allowed_to_join(self) -> list[str]:
         """Wait until no other new host is joining, and return the hosts that invite this host. An empty list means that
         this host creates the cluster."""
         while True:
-            with printing_errors():
+            with print_and_suppress_errors():
                 answers = await self._peers.poll_hosts()
                 joining = sorted(name for name, one in answers.newcomers.items() if one.is_joining)
                 if not answers.inviting:
                     self._is_joining = False
-                    if (reason := reason_to_wait(self._own_status(), answers.newcomers, answers.silent)) is None:
+                    if (
+                        reason := reason_to_delay_cluster_creation(
+                            self._own_status(), answers.newcomers, answers.silent
+                        )
+                    ) is None:
                         return []
                     self._report(reason)
                 elif joining:
@@ -135,7 +139,9 @@ def has_no_cluster_data(folder: Path, disks: tuple[str, ...]) -> bool:
     count."""
     if (folder / FILE_NAME).exists() or has_stored_join_response(folder) or any(folder.glob(f"{SET_ASIDE_PREFIX}-*")):
         return False
-    has_data = any(map(has_format_file, disks)) or any(disks_below(folder)) or any(folder.glob("*/journal"))
+    has_data = (
+        any(map(has_format_file, disks)) or any(find_disks_in_subfolders(folder)) or any(folder.glob("*/journal"))
+    )
     return not has_data or (folder / DRAFT_NAME).exists()
 
 
@@ -145,7 +151,7 @@ async def run_blocking_step[*Arguments, T](step: Callable[[*Arguments], T], *arg
 
 
 @contextmanager
-def printing_errors() -> Iterator[None]:
+def print_and_suppress_errors() -> Iterator[None]:
     """Print and suppress the errors of a step that will be retried."""
     try:
         yield

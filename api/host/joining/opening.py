@@ -15,11 +15,11 @@ import time
 
 from api.client.terminal import print_message
 from api.core.data.space import disks_in_use, host_of_disk
-from api.host.first_start import https_settings, plain_port_warning
+from api.host.first_start import https_settings, plain_http_warning
 from api.host.joining.copies import MANUAL_COPIES_ADVICE, should_raise_copies
 from api.host.session import run_with_admin, run_with_members
 from api.operator.admin.action import Admin
-from api.operator.admin.hosts.locations import publish_addresses
+from api.operator.admin.hosts.locations import publish_chunk_daemon_addresses
 from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, parse_address, role_of
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_node_certificate
@@ -34,7 +34,7 @@ from cluster.ports import (
     is_address_in_use,
     is_loopback,
     listens_on_all_addresses,
-    parse_listen,
+    parse_listen_address,
     require_reachable_name,
     routable_host_of,
 )
@@ -48,7 +48,7 @@ LISTEN_TIMEOUT_S = 60.0
 _POLL_S = 0.1
 
 
-def open_to_hosts(config: Config, host: str | None) -> Config:
+def open_cluster_to_other_hosts(config: Config, host: str | None) -> Config:
     """Make this host's nodes reachable at the address `host`, or complete an interrupted attempt.
 
     Returns the new configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig) if the
@@ -69,12 +69,12 @@ def open_to_hosts(config: Config, host: str | None) -> Config:
             )
         if host is None:
             raise single_machine_error()
-        config = _add_addresses(config, host)
+        config = _add_node_dial_addresses(config, host)
     local = local_nodes_only(config)
     nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
     opened = [node for node in nodes if node.dial and not routable_host_of(parse_address(node.listen, config.base))]
     for node in opened:
-        _wait_listening(config, node)
+        _wait_until_node_listens(config, node)
     if members := [node for node in opened if isinstance(node, MemberConfig)]:
         run_with_members(config, lambda operator: _publish_member_addresses(operator, members))
     if opened:
@@ -91,7 +91,7 @@ def single_machine_error() -> Refused:
     )
 
 
-def _add_addresses(config: Config, host: str) -> Config:
+def _add_node_dial_addresses(config: Config, host: str) -> Config:
     require_reachable_name(host)
     nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
     ports = free_node_ports(host, len(nodes))
@@ -115,7 +115,7 @@ def _add_addresses(config: Config, host: str) -> Config:
     )
 
 
-def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
+def _wait_until_node_listens(config: Config, node: MemberConfig | ChunkdConfig) -> None:
     """Wait until a node listens at its `dial` address, unless the node is stopped.
 
     Raises Unavailable (NotReachable) on a timeout.
@@ -150,7 +150,7 @@ async def _publish_member_addresses(operator: MembershipClient, members: list[Me
 
 
 async def _publish_disk_addresses(admin: Admin) -> None:
-    await publish_addresses(admin.meta.client, admin.config, await admin.read_space())
+    await publish_chunk_daemon_addresses(admin.meta.client, admin.config, await admin.read_space())
 
 
 def other_host_addresses(config: Config) -> set[str]:
@@ -169,9 +169,9 @@ def check_public_access(config: Config, access: PublicAccess) -> None:
             "BadConfig", f"other machines cannot reach {access.url}; use the name or address of a host in --public-url"
         )
     validate_public_access(config.path(config.identity.tls), access)
-    warning = plain_port_warning(config)
+    warning = plain_http_warning(config)
     for api in local_nodes_only(config).api:
-        listen, port = parse_listen(api.object_listen)
+        listen, port = parse_listen_address(api.object_listen)
         if not is_loopback(listen):
             raise Refused(
                 "BadConfig",
@@ -188,13 +188,13 @@ def check_public_access(config: Config, access: PublicAccess) -> None:
             raise Refused("BadConfig", f"port {port} is open on all addresses already; {advice}")
 
 
-def open_to_clients(config: Config, access: PublicAccess) -> Config:
+def open_cluster_to_remote_clients(config: Config, access: PublicAccess) -> Config:
     """Start serving clients on other machines, on this host and on the hosts that join. Returns the new configuration.
 
     Call `check_public_access` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
     Unavailable if the metadata cannot be reached.
     """
-    host, warning = own_host_address(config), plain_port_warning(config)
+    host, warning = own_host_address(config), plain_http_warning(config)
     if other_host_addresses(config):
         # The command was repeated, so there is nothing to do.
         if config.s3.public_listen and config.s3.public_url == access.url:

@@ -75,7 +75,9 @@ class Peers:
         await InvitationServer(token, make_tls_context(certificate, key), respond).listen(complete)
 
 
-def reason_to_wait(own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]) -> str | None:
+def reason_to_delay_cluster_creation(
+    own: Newcomer, others: Mapping[str, Newcomer], silent: Mapping[str, str]
+) -> str | None:
     """Return the reason why this host must wait, or None if this host should create the cluster. Does no I/O."""
     everyone = {**others, own.name: own}
     if unknown := [f"{name} ({silent.get(name, 'no response')})" for name in own.hosts if name not in everyone]:

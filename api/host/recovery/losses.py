@@ -22,7 +22,7 @@ from cluster.local.setup import decode_host_config_backup
 from metaraft.protocol.model import Disk
 from metaraft.protocol.originals import version_id
 from metaraft.rebuild.logs import LogPosition
-from metaraft.recovery.newest import rebuild_from_sources
+from metaraft.recovery.newest import rebuild_metadata_from_sources
 from metaraft.recovery.salvage.findings import DENY_ALL_POLICY_NAME, BlockedFinding, LossFinding, RecoveryHostInfo
 from metaraft.recovery.salvage.merge import salvage
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
@@ -35,7 +35,7 @@ _LINES_PER_KIND_MAX = 10
 
 
 @dataclass
-class SalvageLosses:
+class MetadataSalvageLosses:
     """What was lost, or blocked as a precaution, when damaged metadata was salvaged: the number of cases of each kind,
     and the first report `lines`."""
 
@@ -43,16 +43,16 @@ class SalvageLosses:
     lines: list[str] = field(default_factory=list)
 
 
-def rebuild_newest_state(
+def rebuild_newest_metadata(
     found: SurvivingFiles, sources: Sequence[MetadataSource], setup: bytes, root: str, file: Path
-) -> SalvageLosses:
+) -> MetadataSalvageLosses:
     """Rebuild the newest metadata state into a backup file, and write `LOSSES_FILE` beside it if rows were lost.
 
     `root` is the name of the root user, if it is known. The errors of `salvage` propagate.
     """
-    losses, intact_position, listing = SalvageLosses(), None, file.with_name(LOSSES_FILE)
+    losses, intact_position, listing = MetadataSalvageLosses(), None, file.with_name(LOSSES_FILE)
     with suppress(Corrupt):
-        manifest = rebuild_from_sources(sources, setup, file)
+        manifest = rebuild_metadata_from_sources(sources, setup, file)
         intact_position = LogPosition(manifest.term, manifest.index)
     if intact_position is not None and all(one.start is not None for one in sources):
         return losses
@@ -60,7 +60,7 @@ def rebuild_newest_state(
 
         def report(one: LossFinding | BlockedFinding) -> None:
             kind, line = (
-                ("lost", _describe_lost(one))
+                ("lost", _describe_lost_metadata(one))
                 if isinstance(one, LossFinding)
                 else (one.kind, _describe_blocked_access(one, found.folder, root))
             )
@@ -94,7 +94,7 @@ def _salvage_context(found: SurvivingFiles, config: Config | None, root: str) ->
     return RecoveryHostInfo(root or LOST_AND_FOUND_OWNER, copies, level, tuple(disks), all_replicas, int(time.time()))
 
 
-def _describe_lost(one: LossFinding) -> str:
+def _describe_lost_metadata(one: LossFinding) -> str:
     in_bucket = f" in the bucket {one.bucket}" if one.bucket else ""
     if one.first and one.first == one.last:
         return f"lost: {one.what}{in_bucket} with the name {one.first!r}"
@@ -108,10 +108,13 @@ def _describe_blocked_access(one: BlockedFinding, folder: Path, root: str) -> st
         command = _format_command(folder, "cp", f"s3://{one.name}", f"s3://{one.previous}", "--version-id", version)
         return f"set aside: {one.name}, because {one.reason}. If it is the right object, copy it back: {command}"
     policy = f". Its policy was: {one.previous.translate({9: ' ', 10: ' ', 13: ' '})}" if one.previous else ""
-    return f"closed: {one.kind} {one.name}, because {one.reason}. To open: {_reopen_command(one, folder, root)}{policy}"
+    return (
+        f"closed: {one.kind} {one.name}, because {one.reason}. To open: "
+        f"{_command_to_restore_access(one, folder, root)}{policy}"
+    )
 
 
-def _reopen_command(one: BlockedFinding, folder: Path, root: str) -> str:
+def _command_to_restore_access(one: BlockedFinding, folder: Path, root: str) -> str:
     policies = f"arn:aws:iam::{account_id(one.account)}:policy"
     match one.kind:
         case "bucket":

@@ -25,15 +25,15 @@ from cluster.disk import Disk
 from cluster.limits import Limits
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, ErasureCoded, Scheme
 from metaraft.protocol.queries.chunks import ChunkReferences
-from metaraft.query.chunks import all_references
+from metaraft.query.chunks import all_chunk_references
 from metaraft.rows.lmdb import LmdbReader, open_environment, translate_lmdb_errors
 from metaraft.rows.lookups import (
     all_disks,
-    chunk_schemes,
     decode_chunk,
     decode_stripe,
     decode_version,
     rows_with_prefix,
+    schemes_with_chunk_rows,
 )
 from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, Reader, chunk_key, scheme_bytes, space_key, stripe_key
 from metaraft.snapshot.snapshot_file import open_snapshot
@@ -104,7 +104,7 @@ def count_readable_objects(
                 for chunk_id in chunk_ids:
                     missing.put(b"b" + chunk_id, b"")
         with env.begin() as missing:
-            for _, group in groupby(all_references(rows, DEFAULT_SPACE), object_identity):
+            for _, group in groupby(all_chunk_references(rows, DEFAULT_SPACE), object_identity):
                 first, *_ = parts = [*group]
                 where = max(
                     _best_source_of_chunk(rows, missing, one.scheme, chunk_id)
@@ -137,8 +137,8 @@ def _record_missing_chunks(rows: Reader, disks: Mapping[str, Path], env: lmdb.En
     Returns the number of chunks on the disks that have no metadata row.
     """
     others = {one.disk_id for one in all_disks(rows) if one.state != "removed" and one.disk_id.hex() not in disks}
-    layouts, schemes = [*map(layout.Layout, disks.values())], chunk_schemes(rows, DEFAULT_SPACE)
-    by_prefix, unknown = _IdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed_replicas, layouts))), 0
+    layouts, schemes = [*map(layout.Layout, disks.values())], schemes_with_chunk_rows(rows, DEFAULT_SPACE)
+    by_prefix, unknown = _ChunkIdsByPrefix(work, chain.from_iterable(map(_packed_or_trashed_replicas, layouts))), 0
     for first_byte in range(256):
         rowless = by_prefix.read("live", first_byte)
         for one in layouts:
@@ -168,7 +168,7 @@ def _packed_or_trashed_replicas(folder: layout.Layout) -> Iterator[tuple[State, 
                 yield from ((one.state, one.name) for one in replicas_in_pack(Disk(), folder, pack))
 
 
-class _IdsByPrefix:
+class _ChunkIdsByPrefix:
     """Sorts chunk ids into one temporary file for each state and first byte."""
 
     def __init__(self, work: Path, replicas: Iterable[tuple[State, ChunkName]]) -> None:

@@ -17,15 +17,15 @@ from api.host.recovery.quorum import Voters
 from api.host.recovery.surviving_files import SurvivingFiles
 from cluster.config import ApiConfig, Identity
 from cluster.errors import Refused
-from cluster.identity import uses_tcp
+from cluster.identity import any_node_uses_tcp
 from cluster.local.address import guess_new_address
-from cluster.local.api_processes import default_api_count
+from cluster.local.api_processes import default_api_process_count
 from cluster.local.create import ClusterOptions
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
 from cluster.local.restored import SET_ASIDE_PREFIX, find_restore_record
 from cluster.local.setup import HostConfigBackup
-from cluster.ports import is_loopback, parse_listen
+from cluster.ports import is_loopback, parse_listen_address
 from metaraft.mirror.writer import MirrorMetadata, read_mirror_metadata
 from metaraft.raft.history import find_copies_with_minority_history
 from metaraft.raft.membership import RESIZE_LEVEL, is_command_batch
@@ -36,7 +36,7 @@ from metaraft.recovery.sources import MetadataSource
 _TIME_FORMAT = "%Y-%m-%d %H:%M:%S UTC"
 
 
-def choose_sources(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
+def choose_metadata_sources(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
     """Return the metadata sources with the `wanted` cluster id or path, or else the sources of the newest cluster.
 
     Clusters that were restored from each other share disk ids, and the later cluster has the higher revisions. Raises
@@ -80,11 +80,11 @@ def choose_sources(found: SurvivingFiles, wanted: str | None) -> list[MetadataSo
                 "the folders and the backup of one cluster",
             )
     if wanted != str(newest.path):
-        return _exclude_forks(chosen)
-    return [newest, *(one for one in chosen if _extends_lost_changes(one, newest))]
+        return _exclude_diverged_sources(chosen)
+    return [newest, *(one for one in chosen if _mirror_has_more_lost_changes(one, newest))]
 
 
-def _exclude_forks(sources: list[MetadataSource]) -> list[MetadataSource]:
+def _exclude_diverged_sources(sources: list[MetadataSource]) -> list[MetadataSource]:
     """Return the sources that share the majority's history, and mark the other sources as forks.
 
     Raft terms and timestamps are ignored, because a fork may have the higher term and the later time.
@@ -104,7 +104,7 @@ def _exclude_forks(sources: list[MetadataSource]) -> list[MetadataSource]:
     return [one for one in sources if not one.is_fork]
 
 
-def _extends_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
+def _mirror_has_more_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
     """Return whether two metadata mirrors both have changes that their members have lost, and the mirror `other` has
     more of the same changes than `wanted`.
 
@@ -149,7 +149,7 @@ def server_folder_arguments(found: SurvivingFiles) -> tuple[str, ...]:
 
 def choose_saved_host_config(found: SurvivingFiles, cluster_id: str) -> tuple[bytes, HostConfigBackup | None]:
     """Return the newest saved configuration of this host, or else of any host, both packed and unpacked."""
-    setups = [*found.saved_setups(cluster_id)]
+    setups = [*found.saved_host_configs(cluster_id)]
     own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
     return next(own, setups[0] if setups else (b"", None))
 
@@ -197,7 +197,7 @@ def options_like_old_host(
     """
     if setup is None or voters is None:
         return ClusterOptions(
-            chunkds=0, apis=default_api_count(), address=address or "", transport="tcp" if address else "unix"
+            chunkds=0, apis=default_api_process_count(), address=address or "", transport="tcp" if address else "unix"
         )
     old = setup.config
     host = address or (setup.host if setup.host and is_this_host(setup.host) else "")
@@ -210,7 +210,7 @@ def options_like_old_host(
         members = 1 if level >= RESIZE_LEVEL and host else ClusterOptions.members
 
     def listen(text: str) -> tuple[str, int]:
-        where, port = parse_listen(text)
+        where, port = parse_listen_address(text)
         # Use loopback until the port has a certificate again.
         if not is_loopback(where) and not apis[0].insecure_listen:
             return ClusterOptions.listen, port
@@ -221,7 +221,7 @@ def options_like_old_host(
         members=members,
         chunkds=0,
         apis=len(apis),
-        transport="tcp" if host or (uses_tcp(old) and not setup.host) else "unix",
+        transport="tcp" if host or (any_node_uses_tcp(old) and not setup.host) else "unix",
         listen=objects,
         port=port,
         admin_listen=admin,

@@ -48,7 +48,9 @@ def find_voters(found: SurvivingFiles, config: Config) -> Voters:
     with ThreadPoolExecutor() as threads:
         own = dict(
             zip(
-                addresses, threads.map(partial(_belongs_to_cluster, config.cluster_id), addresses.values()), strict=True
+                addresses,
+                threads.map(partial(_node_belongs_to_cluster, config.cluster_id), addresses.values()),
+                strict=True,
             )
         )
     intact: set[str] = set()
@@ -60,7 +62,7 @@ def find_voters(found: SurvivingFiles, config: Config) -> Voters:
     return Voters(hosts, members.majority, running, intact, foreign)
 
 
-def _belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
+def _node_belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
     """Return whether the node at an address belongs to the cluster, or None if no node responds."""
     if isinstance(endpoint, UnixAddress):
         return is_address_in_use(endpoint) or None

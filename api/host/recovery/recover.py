@@ -23,16 +23,16 @@ from api.host.backup.opening import (
     is_full_backup_destination,
     open_destination,
 )
-from api.host.backup.verify_metadata import BackupContents, check_named_keys, verify_backup
-from api.host.owner import prepare_folder
+from api.host.backup.verify_metadata import BackupContents, require_decryptable_named_keys, verify_backup
+from api.host.owner import make_folder_writable_for_cluster
 from api.host.recovery import steps
-from api.host.recovery.losses import LOSSES_FILE, SalvageLosses, rebuild_newest_state
+from api.host.recovery.losses import LOSSES_FILE, MetadataSalvageLosses, rebuild_newest_metadata
 from api.host.recovery.object_counts import ObjectCounts, count_readable_objects
 from api.host.recovery.plan import (
     choose_key_file,
     choose_member_dirs,
+    choose_metadata_sources,
     choose_saved_host_config,
-    choose_sources,
     options_like_old_host,
     require_recovery_needed,
     server_folder_arguments,
@@ -43,7 +43,7 @@ from api.host.recovery.surviving_files import (
     find_disks,
     find_sources,
     next_aside_folder,
-    require_unused,
+    require_folders_unused,
 )
 from cluster.config import Identity
 from cluster.disk import lock_folder
@@ -53,11 +53,11 @@ from cluster.local import hints
 from cluster.local.create import ClusterOptions, require_utf8_path
 from cluster.local.hints import trilith_executable
 from cluster.local.hosts import is_this_host
-from cluster.local.owner import act_as_owner, refuse_root_owned_files
+from cluster.local.owner import act_as_cluster_owner, refuse_root_owned_files
 from cluster.local.restored import MADE_FILE, PLAN_FILE, RECOVERY_FOLDER, OldDisk, RestoreRecord, SnapshotInfo
-from cluster.local.services import refuse_outside_sandbox
+from cluster.local.services import refuse_folder_outside_sandbox
 from cluster.local.setup import HostConfigBackup, Secrets
-from cluster.local.sudo import readable_input_path, require_access
+from cluster.local.sudo import readable_input_path, require_owner_can_access
 from cluster.local.supervisor import RUN_NAME, hold_supervisor_lock, supervisor_pid
 from cluster.local.takeover import refuse_partial_minio_import
 from cluster.ports import require_reachable_name
@@ -123,7 +123,7 @@ class RecoveryFindings:
     key_file: Path | None
     has_root: bool
     backup: str | None
-    losses: SalvageLosses
+    losses: MetadataSalvageLosses
     server: ServerArguments | None
     rolls_back_to_backup: bool = False
 
@@ -176,29 +176,29 @@ def recover_cluster(given: Path, options: RecoveryOptions, review: ReviewCallbac
         require_reachable_name(options.address)
         if not is_this_host(options.address):
             raise Refused("BadAddress", f"{options.address} is not an address of this host")
-    options = _switch_to_owner(given, options)
+    options = _switch_to_folder_owner(given, options)
     with _locked_work_folder(folder):
         if (plan := steps.read_stored_plan(folder)) is not None:
             _resume_recovery(folder, plan, options)
         yield plan or _finished_recovery_plan(folder, options) or _begin_recovery(folder, options, review)
 
 
-def _switch_to_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
+def _switch_to_folder_owner(folder: Path, options: RecoveryOptions) -> RecoveryOptions:
     """Switch to the user who owns the folder, and return the options with files that this user can read."""
     is_file = options.backup is not None and not is_full_backup_destination(options.backup)
-    act_as_owner(folder, starts=True)
+    act_as_cluster_owner(folder, starts=True)
     refuse_root_owned_files(folder)
     for disk in map(Path, options.disks):
-        refuse_outside_sandbox(folder, disk)
-        require_access(disk)
+        refuse_folder_outside_sandbox(folder, disk)
+        require_owner_can_access(disk)
     for one in (*options.member_dir, *options.new_drives):
-        prepare_folder(folder, Path(one), plan=options.plan)
+        make_folder_writable_for_cluster(folder, Path(one), plan=options.plan)
     if options.backup and is_file:
         file = readable_input_path(Path(options.backup))
         owner = str(file.resolve()) if options.owner == options.backup else options.owner
         options = dataclasses.replace(options, backup=str(file), owner=owner)
     elif options.backup and not is_bucket_destination(options.backup):
-        require_access(Path(options.backup))
+        require_owner_can_access(Path(options.backup))
     key, root = readable_input_path(options.cluster_key_file), readable_input_path(options.credentials_file)
     return dataclasses.replace(options, cluster_key_file=key, credentials_file=root)
 
@@ -284,7 +284,7 @@ def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallba
             read(file)
     findings = _examine_surviving_files(found, options, key, root)
     review.show(findings)
-    check_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
+    require_decryptable_named_keys(findings.state, key, may_lose=options.lose_encrypted or options.plan)
     snapshot = msgspec.convert(findings.state.snapshot, SnapshotInfo, from_attributes=True)
     plan = steps.RecoveryPlan(
         facts=RestoreRecord(snapshot, findings.state.disks),
@@ -293,7 +293,7 @@ def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallba
         unused_disks=tuple(str(one) for one in found.disks if one not in findings.disks.values()),
         members=tuple(map(str, found.members)),
         aside=str(next_aside_folder(folder)),
-        advice=tuple(next_steps(findings)),
+        advice=tuple(steps_after_recovery(findings)),
         is_whole=findings.is_complete,
         has_all_objects=findings.has_all_objects,
     )
@@ -302,7 +302,7 @@ def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallba
     review.confirm()
     _stop_old_processes(findings)
     with hold_supervisor_lock(folder / RUN_NAME):
-        require_unused(found.members, found.disks)
+        require_folders_unused(found.members, found.disks)
         steps.store_plan_and_keys(folder, plan, findings.key_file, root or _replace_lost_root_key(findings))
         steps.run_recovery_steps(folder, plan)
     return plan
@@ -315,7 +315,7 @@ def _examine_surviving_files(
     with _open_backup(options.backup, work, given_key) as (backups, chunk_ids, key):
         print_message("looking for the metadata")
         found.sources = find_sources(found, [*map(Path, options.member_dir)], backups)
-        sources = choose_sources(found, options.owner)
+        sources = choose_metadata_sources(found, options.owner)
         packed, setup = choose_saved_host_config(found, sources[0].cluster_id)
         if setup is None:
             refuse_partial_minio_import(found.folder)
@@ -325,13 +325,15 @@ def _examine_surviving_files(
         print_message("rebuilding the metadata")
         secrets = setup.decrypt_secrets(key) if setup else None
         root_name = stored_root_name(root, secrets)
-        losses = rebuild_newest_state(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
+        losses = rebuild_newest_metadata(found, sources, packed, root_name, file := work / steps.METADATA_FILE)
         state = verify_backup(file, key)
         removed = {disk.disk_id for disk in state.disks if disk.state == "removed"}
         disks = {one.disk_id: path for path, one in found.disks.items() if one.disk_id not in removed}
         print_message("comparing the metadata with the disks")
         census = count_readable_objects(file, disks, chunk_ids, work / "census")
-    shape = _with_ports(options_like_old_host(setup, voters, state.snapshot.level, options.address), options)
+    shape = _cluster_options_with_ports(
+        options_like_old_host(setup, voters, state.snapshot.level, options.address), options
+    )
     volumes = server_folder_arguments(found) if setup and setup.is_server else ()
     members = options.member_dir or (volumes if len(volumes) >= shape.members > 1 else ())
     shape = dataclasses.replace(shape, member_dir=choose_member_dirs(found, members), is_server=bool(volumes))
@@ -373,7 +375,7 @@ def _replace_lost_root_key(findings: RecoveryFindings) -> Path | None:
     return file
 
 
-def _with_ports(shape: ClusterOptions, options: RecoveryOptions) -> ClusterOptions:
+def _cluster_options_with_ports(shape: ClusterOptions, options: RecoveryOptions) -> ClusterOptions:
     ports: dict[str, Any] = {"port": options.port, "admin_port": options.admin_port}
     return dataclasses.replace(shape, **{name: port for name, port in ports.items() if port is not None})
 
@@ -390,9 +392,9 @@ def _open_backup(
         yield [], (), key
     elif is_full_backup_destination(text):
         with open_destination(text, work, key_file=key) as destination:
-            run = destination.choose_run(None)
+            run = destination.choose_backup_run(None)
             destination.fetch_metadata(run, work / "backup")
-            if (keys := destination.keys_for_run(run)) is not None:
+            if (keys := destination.cluster_keys_for_run(run)) is not None:
                 write_cluster_keys(key := work / "backup.key", keys)
             yield [work / "backup"], destination.chunk_ids(run), key
     else:
@@ -411,13 +413,16 @@ def _stop_old_processes(findings: RecoveryFindings) -> None:
     if supervisor_pid(found.folder) is not None:
         print_message(stop_cluster(found.folder))
     for one in found.sources:
-        if one.kind == "member" and examine_source(MetadataSource("member", one.path)).changes_after(one.end).number:
+        if (
+            one.kind == "member"
+            and examine_source(MetadataSource("member", one.path)).summarize_changes_after_position(one.end).number
+        ):
             raise Unavailable(
                 "ChangedElsewhere", f"{one.path} has received more changes in the meantime; run this again"
             )
 
 
-def next_steps(findings: RecoveryFindings) -> Iterator[str]:
+def steps_after_recovery(findings: RecoveryFindings) -> Iterator[str]:
     """Yield the instructions that the operator should follow after the recovered cluster starts, each with its
     commands."""
     folder, missing = shlex.quote(str(findings.found.folder)), findings.missing_disks

@@ -17,7 +17,7 @@ from metaraft.recovery.sources import ChangeSummary, MetadataSource
 from metaraft.storage.database import ORIGIN_INDEX
 
 
-def is_old_disk(disk: FolderFormat, restored: RestoreRecord | None) -> bool:
+def is_disk_of_old_cluster(disk: FolderFormat, restored: RestoreRecord | None) -> bool:
     """Return whether a disk belonged to the old cluster, even if another recovery of that cluster has adopted the disk
     since."""
     return restored is not None and bool(
@@ -25,7 +25,9 @@ def is_old_disk(disk: FolderFormat, restored: RestoreRecord | None) -> bool:
     )
 
 
-def refuse_newer_state(found: SurvivingFiles, cluster_id: str, restored: SnapshotInfo, advice: str) -> None:
+def refuse_if_newer_metadata_survives(
+    found: SurvivingFiles, cluster_id: str, restored: SnapshotInfo, advice: str
+) -> None:
     """Check that the surviving metadata has no changes that the recovered cluster `cluster_id` lacks.
 
     Raises Refused (NewerState) otherwise.
@@ -54,7 +56,7 @@ def refuse_newer_state(found: SurvivingFiles, cluster_id: str, restored: Snapsho
 
 def _describe_changes(sources: Sequence[MetadataSource], after: LogPosition, revision: int) -> str:
     """Return a short description of the changes in the sources after a log position, or "" if there are none."""
-    counted = [(one.changes_after(after), one.end) for one in sources if one.end > after]
+    counted = [(one.summarize_changes_after_position(after), one.end) for one in sources if one.end > after]
     known = max((end for changes, end in counted if changes.is_complete), default=after)
     if any(one.start and one.start > known and one.revision > revision for one in sources):
         return "changes"  # the changes cannot be counted, because they are in a database but in no log

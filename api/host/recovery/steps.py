@@ -36,8 +36,8 @@ from cluster.local.restored import (
 )
 from cluster.local.sections import Document, edit_config
 from cluster.local.setup import HostConfigBackup, decode_host_config_backup
-from cluster.ports import join_listen, parse_listen
-from metaraft.backup.backup_file import read_setup
+from cluster.ports import format_listen_address, parse_listen_address
+from metaraft.backup.backup_file import read_packed_host_settings
 
 METADATA_FILE = "metadata"
 
@@ -100,7 +100,7 @@ def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
         (folder / JOINING_FILE).unlink(missing_ok=True)
         set_files_aside(folder, Path(plan.aside), map(Path, plan.members))
         _write_plan(folder, replace(plan, is_set_aside=True))
-    setup = decode_host_config_backup(read_setup(work / METADATA_FILE))
+    setup = decode_host_config_backup(read_packed_host_settings(work / METADATA_FILE))
     if not (folder / FILE_NAME).exists():
         # The CA of an interrupted recovery attempt was created for another cluster id.
         shutil.rmtree(folder / _DEFAULT_IDENTITY.tls, ignore_errors=True)
@@ -161,7 +161,7 @@ def _restore_tls_settings(folder: Path, setup: HostConfigBackup) -> None:
         for section in document["api"]:
             section.update(tls_cert=old.tls_cert, tls_key=old.tls_key)
             for key in ("object_listen", "operator_listen"):
-                if is_this_host(host := parse_listen(getattr(old, key))[0]):
-                    section[key] = join_listen(host, parse_listen(section[key])[1])
+                if is_this_host(host := parse_listen_address(getattr(old, key))[0]):
+                    section[key] = format_listen_address(host, parse_listen_address(section[key])[1])
 
     edit_config(str(folder), change)

@@ -19,8 +19,8 @@ from cluster.local.hosts import has_server_folder_moved, refuse_copied_folder
 from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.setup import HostConfigBackup, decode_host_config_backup, encode_host_config_backup
 from cluster.local.supervisor import END_SUFFIX, RUN_NAME, STOP_SUFFIX
-from cluster.twin_files import disks_below
-from cluster.work_folder import is_supervised, work_folder_if_running
+from cluster.twin_files import find_disks_in_subfolders
+from cluster.work_folder import has_running_supervisor, work_folder_if_running
 from metaraft.journal.segments import SUFFIX
 from metaraft.members.folders import lock_journal, move_folder_aside
 from metaraft.mirror.reader import find_mirrors
@@ -53,7 +53,7 @@ class SurvivingFiles:
         """The folders of the old members, except those that an earlier recovery or replacement has retired."""
         return [one.path for one in self.sources if one.kind == "member" and "retired-" not in one.path.name]
 
-    def saved_setups(self, cluster_id: str) -> Iterator[tuple[bytes, HostConfigBackup]]:
+    def saved_host_configs(self, cluster_id: str) -> Iterator[tuple[bytes, HostConfigBackup]]:
         """Yield the saved configurations of a cluster's hosts, both packed and unpacked, the newest first."""
         newest_first = sorted(self.sources, key=lambda one: (not one.is_fork, one.end), reverse=True)
         packed = [
@@ -64,7 +64,8 @@ class SurvivingFiles:
         # Sort configurations with an unfinished takeover last: a drive that missed the end of the takeover must not
         # cause a second import.
         yield from sorted(
-            found, key=lambda pair: (pair[1].config.cluster_id != cluster_id, pair[1].config.is_taking_over)
+            found,
+            key=lambda pair: (pair[1].config.cluster_id != cluster_id, pair[1].config.is_minio_takeover_unfinished),
         )
 
 
@@ -76,9 +77,9 @@ def find_disks(folder: Path, given: Iterable[Path]) -> SurvivingFiles:
     """
     found = SurvivingFiles(folder, None, {disk.resolve(): read_format(disk) for disk in given})
     with suppress(Refused):
-        found.config = _without_previous_paths(load(folder / FILE_NAME))
+        found.config = _config_with_relative_paths(load(folder / FILE_NAME))
     if (config := found.config) is None:
-        others = disks_below(folder)
+        others = find_disks_in_subfolders(folder)
     else:
         refuse_copied_folder(config)
         others = [config.path(node.directory) for node in config.chunkd]
@@ -95,7 +96,7 @@ def find_disks(folder: Path, given: Iterable[Path]) -> SurvivingFiles:
     return found
 
 
-def _without_previous_paths(config: Config) -> Config:
+def _config_with_relative_paths(config: Config) -> Config:
     """If a server's folder was moved or copied, return its configuration with the node paths made relative to the
     folder.
 
@@ -140,7 +141,7 @@ def next_aside_folder(folder: Path) -> Path:
     return next(path for number in count(1) if not (path := folder / f"{SET_ASIDE_PREFIX}-{number}").exists())
 
 
-def require_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
+def require_folders_unused(members: Iterable[Path], disks: Iterable[Path]) -> None:
     """Check that no process is using these member or disk folders. Raises Refused (DiskInUse) otherwise."""
     for member in members:
         with suppress(OSError):  # skip a member on a failed drive
@@ -164,10 +165,10 @@ def set_files_aside(folder: Path, aside: Path, members: Iterable[Path]) -> None:
     for member in {*members, *(one for one in folder.glob("meta-*") if one.is_dir() and not one.suffix)}:
         if os.access(member.parent, os.W_OK):
             move_folder_aside(member)
-    move_aside(folder, aside, [path for pattern in _SET_ASIDE_PATTERNS for path in folder.glob(pattern)])
+    move_paths_aside(folder, aside, [path for pattern in _SET_ASIDE_PATTERNS for path in folder.glob(pattern)])
 
 
-def move_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
+def move_paths_aside(folder: Path, aside: Path, paths: Iterable[Path]) -> None:
     """Durably move files from `folder` into the folder `aside`, in the given order."""
     for path in paths:
         aside.mkdir(mode=0o700, exist_ok=True)
@@ -184,7 +185,7 @@ def find_old_config_files(folder: Path, cluster_id: str) -> list[Path]:
     """
     with suppress(Refused):
         config = load(folder / FILE_NAME)
-        is_emptied = not any(folder.glob("chunk-*/*")) and not is_supervised(work_folder_if_running(folder))
+        is_emptied = not any(folder.glob("chunk-*/*")) and not has_running_supervisor(work_folder_if_running(folder))
         if config.cluster_id == cluster_id and config.is_server and is_emptied:
             patterns = (*(f"{name}*" for name in TOP_LEVEL_FILES), COPY_FILE, ENDPOINTS_FILE, RUN_NAME, "tls", "audit")
             found = sorted({path for pattern in (*patterns, "chunk-*") for path in folder.glob(pattern)})

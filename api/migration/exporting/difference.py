@@ -17,7 +17,7 @@ from api.migration.importing.alignment import (
     compare_versions,
     copy_record_id,
     lost_features_record_id,
-    pair_with_copies,
+    pair_versions_with_copies,
     source_record_id,
 )
 from api.migration.importing.listing import CUSTOMER_KEY, NULL, Version, Versions
@@ -70,7 +70,7 @@ def to_minio_version_id(version_id: str) -> str:
 def has_same_id_and_date(version: Version, copy: Version) -> bool:
     """Return whether a copy has the same version id (ignoring dashes) and the same date as its original."""
     is_same_id = version.version_id.replace("-", "") == copy.version_id.replace("-", "")
-    return is_same_id and _has_date(copy, version.modified_ms or 0)
+    return is_same_id and _copy_has_date(copy, version.modified_ms or 0)
 
 
 def compare_key_versions(
@@ -85,7 +85,7 @@ def compare_key_versions(
     source = tuple(one for one in source if one.encryption != CUSTOMER_KEY)
     wanted = _assign_copy_identities(source, kind, versioned=versioned)
     if kind == "plain":
-        pairs = pair_with_copies(source, target, compare_versions(source, target, copied, versioned=versioned))
+        pairs = pair_versions_with_copies(source, target, compare_versions(source, target, copied, versioned=versioned))
     else:
         pairs = _pair_versions_with_copies(wanted, target, copied, can_insert=kind == "minio")
     originals, copies = {version for version, _ in pairs}, {copy for _, copy in pairs}
@@ -129,18 +129,18 @@ def _pair_versions_with_copies(
     copies = {
         version: copy
         for version, identity in wanted.items()
-        if (copy := by_id.get(identity.version_id)) and _is_copy(version, identity, copy, copied)
+        if (copy := by_id.get(identity.version_id)) and _is_copy_of_version(version, identity, copy, copied)
     }
     found = set(copies.values())
     in_order = zip(copies if can_insert else wanted, (one for one in target if one in found), strict=False)
     return list(takewhile(lambda pair: copies.get(pair[0]) == pair[1], in_order))
 
 
-def _is_copy(version: Version, identity: CopyIdentity, copy: Version, copied: Mapping[str, str]) -> bool:
+def _is_copy_of_version(version: Version, identity: CopyIdentity, copy: Version, copied: Mapping[str, str]) -> bool:
     record_id = copy_record_id(copy.version_id, copy.etag)
     if copy.unreadable or (copy.marker, copy.size) != (version.marker, version.size):
         return False
-    if not _has_date(copy, identity.date_ms):
+    if not _copy_has_date(copy, identity.date_ms):
         return False
     if (
         version.encryption
@@ -151,7 +151,7 @@ def _is_copy(version: Version, identity: CopyIdentity, copy: Version, copied: Ma
     return copy.etag == version.etag or copied.get(record_id) == source_record_id(version)
 
 
-def _has_date(copy: Version, date_ms: int) -> bool:
+def _copy_has_date(copy: Version, date_ms: int) -> bool:
     """Return whether a copy has the given date.
 
     A version that MinIO does not list is known only from a HEAD request, which returns whole seconds, and no date for a

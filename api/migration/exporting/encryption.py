@@ -39,7 +39,9 @@ class TargetEncryption:
         self._refusals: dict[tuple[str, str], str] = {}
         self._lock = threading.Lock()
 
-    def choose_headers(self, target: S3Client, source_headers: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
+    def choose_encryption_headers(
+        self, target: S3Client, source_headers: Mapping[str, str]
+    ) -> tuple[dict[str, str], list[str]]:
         """Return the encryption headers for the copy of an object with the headers `source_headers`, and the features
         that the copy then lacks.
 

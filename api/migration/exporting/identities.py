@@ -19,23 +19,23 @@ from typing import NamedTuple
 
 from api.core.access.external import is_external_iam_name
 from api.core.access.permissions import DISABLED, DISABLED_GROUP, POLICY_NAME
-from api.core.access.policies.minio import ROOT_KEYS_PATH, Json, as_list, has_deny
+from api.core.access.policies.minio import ROOT_KEYS_PATH, Json, as_list, has_deny_statement
 from api.migration.exporting.policies import (
     ARN,
     DENY_ALL,
-    Translation,
+    TranslatedPolicy,
     make_policy_document,
     translate_denials_for_user,
     translate_identity_policy,
 )
 from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.minio.users.export import ExportedGroup, ExportedKey, ExportedUser, IamExport
-from api.operator.declarations.export import export
+from api.operator.declarations.export import export_cluster_declaration
 from api.operator.declarations.permissions import policy_from_permissions
 from api.operator.declarations.schema import Declaration, GroupTable, KeyTable, UserTable
 from api.operator.declarations.site import TargetCluster
 from api.operator.minio.admin.access_keys import split_name_and_description
-from api.operator.minio.admin.policies import to_minio_document
+from api.operator.minio.admin.policies import to_minio_policy_document
 from api.protocols.iam.entities.aws_policies import DOCUMENTS, MINIO_POLICIES
 from api.runtime.http.timestamps import parse_iso_ms
 from metaraft.protocol.iam.model import DIALECT
@@ -67,7 +67,7 @@ async def read_identities(site: TargetCluster) -> ClusterIdentities:
         page = await site.read(ListNamedKeys(after))
         restricted |= {one.name for one in page.keys if one.key and ANY_KEY_USER not in one.key.users}
         after, more = page.keys[-1].name if page.keys else "", page.more
-    declaration = (await export(site, with_secrets=True)).declaration
+    declaration = (await export_cluster_declaration(site, with_secrets=True)).declaration
     return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), ItemsNotTakenOver.load(site.config))
 
 
@@ -97,7 +97,7 @@ class _IdentityPlanner:
     def __init__(self, declaration: Declaration, root_user: str, seed: str) -> None:
         self._declared, self._root_user, self._seed = declaration, root_user, seed
         self._versioned = [name for name, bucket in declaration.bucket.items() if bucket.versioning]
-        self._policies: dict[str, Translation] = {}
+        self._policies: dict[str, TranslatedPolicy] = {}
         self._lost: list[str] = []
 
     def run(self) -> IdentityPlan:
@@ -106,9 +106,13 @@ class _IdentityPlanner:
         for name, policy in declared.policy.items():
             if "/" not in name:
                 self._add_policy(name, translate_identity_policy(str(policy.document), self._versioned))
-        groups = {name: group for name, group in declared.group.items() if self._is_exported("group", name, group)}
-        group_policies = {name: self._plan_policies_of("group", name, group) for name, group in groups.items()}
-        users = {name: user for name, user in declared.user.items() if self._is_exported("user", name, user)}
+        groups = {
+            name: group for name, group in declared.group.items() if self._is_identity_exported("group", name, group)
+        }
+        group_policies = {
+            name: self._plan_policies_of_user_or_group("group", name, group) for name, group in groups.items()
+        }
+        users = {name: user for name, user in declared.user.items() if self._is_identity_exported("user", name, user)}
         of_root = [name for name, user in users.items() if user.path == ROOT_KEYS_PATH]
         users = {name: user for name, user in users.items() if user.path != ROOT_KEYS_PATH}
         wanted = IamExport(
@@ -128,10 +132,10 @@ class _IdentityPlanner:
             },
         )
         documents = {name: json.loads(str(policy.document)) for name, policy in declared.policy.items()}
-        denying = [name for name, document in documents.items() if DIALECT in document and has_deny(document)]
+        denying = [name for name, document in documents.items() if DIALECT in document and has_deny_statement(document)]
         return IdentityPlan(wanted, [*dict.fromkeys(self._lost)], denying)
 
-    def _is_exported(self, kind: str, name: str, table: GroupTable) -> bool:
+    def _is_identity_exported(self, kind: str, name: str, table: GroupTable) -> bool:
         why = ""
         if is_external_iam_name(name):
             why = "it represents an external user or group from LDAP or OpenID Connect"
@@ -150,14 +154,14 @@ class _IdentityPlanner:
 
     # ---- policies
 
-    def _add_policy(self, name: str, translation: Translation) -> tuple[str, ...]:
+    def _add_policy(self, name: str, translation: TranslatedPolicy) -> tuple[str, ...]:
         """Add a policy to the plan, and return the policy names to attach. The result is empty if the policy has no
         statements."""
         self._lost += (f"in policy {name}: {what}" for what in translation.lost)
         self._policies[name] = translation
         return (name,) if translation.statements else ()
 
-    def _add_generated_policy(self, name: str, translation: Translation) -> tuple[str, ...]:
+    def _add_generated_policy(self, name: str, translation: TranslatedPolicy) -> tuple[str, ...]:
         while name in self._policies:
             name += "_"
         return self._add_policy(name, translation)
@@ -168,12 +172,12 @@ class _IdentityPlanner:
         name = given.removeprefix(_BUILT_IN_ARN_PREFIX)
         text = DOCUMENTS[name][1]
         if name in MINIO_POLICIES:
-            translation = Translation(json.loads(to_minio_document(text))["Statement"])
+            translation = TranslatedPolicy(json.loads(to_minio_policy_document(text))["Statement"])
         else:
             translation = translate_identity_policy(text, self._versioned)
         return self._add_policy(name if name == given else f"built-in-{name}", translation)
 
-    def _plan_policies_of(self, kind: str, name: str, table: GroupTable) -> tuple[str, ...]:
+    def _plan_policies_of_user_or_group(self, kind: str, name: str, table: GroupTable) -> tuple[str, ...]:
         inline = {own: str(text) for own, text in (table.inline or {}).items() if own not in (DISABLED, DISABLED_GROUP)}
         inline |= {POLICY_NAME: policy_from_permissions(table.rights)} if table.rights else {}
         names = [one for given in table.policies or () for one in self._resolve_attached_policy(given)]
@@ -186,7 +190,7 @@ class _IdentityPlanner:
     def _plan_user_policies(
         self, name: str, user: UserTable, of_groups: Mapping[str, tuple[str, ...]]
     ) -> tuple[str, ...]:
-        names = self._plan_policies_of("user", name, user)
+        names = self._plan_policies_of_user_or_group("user", name, user)
         if user.account == name:
             self._lost.append(
                 f"user {name}: the permission to create buckets and users is left out, "
@@ -194,7 +198,7 @@ class _IdentityPlanner:
             )
             own = self._bucket_arns_of_owners({name})
             statements = [{"Effect": "Allow", "Action": ["s3:*"], "Resource": own}] if own else []
-            names += self._add_generated_policy(f"user-{name}-buckets", Translation(statements))
+            names += self._add_generated_policy(f"user-{name}-buckets", TranslatedPolicy(statements))
         held = [
             self._policies[one]
             for one in (*names, *(one for each in user.groups or () for one in of_groups.get(each, ())))
@@ -208,14 +212,14 @@ class _IdentityPlanner:
             )
         return names + self._add_generated_policy(f"user-{name}-limits", self._build_restriction_policy(name, user))
 
-    def _build_restriction_policy(self, name: str, user: UserTable) -> Translation:
-        declared, limits = self._declared, Translation()
+    def _build_restriction_policy(self, name: str, user: UserTable) -> TranslatedPolicy:
+        declared, limits = self._declared, TranslatedPolicy()
         groups = [declared.group[group] for group in user.groups or ()]
         # Deny everything to the members of a disabled group, because old MinIO releases would only ignore the group.
         if any(DISABLED_GROUP in (group.inline or {}) for group in groups):
-            return Translation([*DENY_ALL])
+            return TranslatedPolicy([*DENY_ALL])
         if any(map(is_external_iam_name, user.groups or ())):
-            return Translation(
+            return TranslatedPolicy(
                 [*DENY_ALL], ["all permissions are left out, because the user is in a group that is not exported"]
             )
         others = {bucket.owner for bucket in declared.bucket.values() if bucket.owner}
@@ -281,6 +285,6 @@ def _has_expired(key: KeyTable) -> bool:
     return expires_ms is not None and expires_ms <= time.time() * 1000
 
 
-def _may_delete_versions(policy: Translation) -> bool:
-    allowing = (one for one in policy.statements if not has_deny({"Statement": [one]}))
+def _may_delete_versions(policy: TranslatedPolicy) -> bool:
+    allowing = (one for one in policy.statements if not has_deny_statement({"Statement": [one]}))
     return any(one in ("s3:*", "s3:DeleteObjectVersion") for each in allowing for one in as_list(each.get("Action")))

@@ -6,10 +6,10 @@ from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import lock_from_headers, put_object_subresource, strengthen_lock, tagging_document
+from api.client.s3_writes import lock_from_headers, put_object_subresource, strengthen_object_lock, tagging_document
 from api.migration.exporting.difference import CopyIdentity, KeyDifference, compare_key_versions
 from api.migration.exporting.encryption import TargetEncryption
-from api.migration.exporting.stores import VERSION_ID_HEADER, TargetKind, reword_for_export
+from api.migration.exporting.stores import VERSION_ID_HEADER, TargetKind, reword_message_for_export
 from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.exporting.transfer import ExportTransfer
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id, source_record_id
@@ -68,7 +68,7 @@ class ObjectKeyExporter:
     deletes: bool
     losses: ItemsNotTakenOver
 
-    def send(self, key: str, listed: KeyDifference, stores: WorkerClients) -> None:
+    def send_missing_versions(self, key: str, listed: KeyDifference, stores: WorkerClients) -> None:
         """Send the missing versions of a key, oldest first. If a version fails, the newer versions are not sent."""
 
         def attempt(is_repeated: bool) -> None:
@@ -91,14 +91,14 @@ class ObjectKeyExporter:
         def attempt(copy: Version, _: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
                 if not copy.marker:
-                    if self.losses.may_include(self.bucket, copy.key, copy.modified_ms or 0):
+                    if self.losses.may_include_version(self.bucket, copy.key, copy.modified_ms or 0):
                         raise Refused(
                             "OnlyCopy",
                             "the takeover may not have copied this version; remove it manually if you do not need it",
                         )
-                    self._prepare_removal(copy, stores)
+                    self._prepare_version_removal(copy, stores)
                 self._delete(copy, stores)
-                self.report.add_deleted()
+                self.report.count_deleted_copy()
 
         stays = False
         for copy in copies:
@@ -124,12 +124,12 @@ class ObjectKeyExporter:
             if other is not None:
                 query = {"tagging": ""} | (which if self.versioned else {})
                 put_object_subresource(target, path, query, tagging_document(other), _NO_EVENT_HEADERS[self.kind])
-            if (self.has_lock and self._update_lock(version, copy, stores)) or other is not None:
+            if (self.has_lock and self._update_object_lock(version, copy, stores)) or other is not None:
                 self.report.count_updated_tags_or_lock()
 
         self._run_with_retries(copy.key, stores, attempt, "cannot update its tags or object lock: ")
 
-    def _update_lock(self, version: Version, copy: Version, stores: WorkerClients) -> bool:
+    def _update_object_lock(self, version: Version, copy: Version, stores: WorkerClients) -> bool:
         target, quiet = stores.target, _NO_EVENT_HEADERS[self.kind]
         path, which = s3_path(self.bucket, copy.key), {"versionId": copy.version_id}
         wanted, current = (
@@ -138,7 +138,7 @@ class ObjectKeyExporter:
         )
         if _round_lock_to_seconds(wanted) == _round_lock_to_seconds(current):
             return False
-        strengthen_lock(
+        strengthen_object_lock(
             target,
             path,
             which,
@@ -163,8 +163,8 @@ class ObjectKeyExporter:
     ) -> bool:
         """Call `attempt` with retries, and return whether it succeeded. A failure is added to the report."""
         if (error := retry_key_operation(self.bucket, stores, attempt)) is not None:
-            message = reword_for_export(error.message) if error.code == "ChecksumMismatch" else error.message
-            self.report.add_failed(f"{self.bucket}/{name}", f"{error.code}: {message_prefix}{message}")
+            message = reword_message_for_export(error.message) if error.code == "ChecksumMismatch" else error.message
+            self.report.add_failed_item(f"{self.bucket}/{name}", f"{error.code}: {message_prefix}{message}")
         return error is None
 
     def _relist_and_compare_key(self, key: str, stores: WorkerClients) -> KeyDifference:
@@ -193,7 +193,9 @@ class ObjectKeyExporter:
             path, which = s3_path(self.bucket, version.key), {"versionId": version.version_id}
             first_byte = {"range": "bytes=0-0"} if version.size else {}
             shown = stores.source.call_for_headers("GET", path, query=which, headers=first_byte)
-            self.encryption.choose_headers(stores.target, {name.lower(): value for name, value in shown.items()})
+            self.encryption.choose_encryption_headers(
+                stores.target, {name.lower(): value for name, value in shown.items()}
+            )
         with suppress_refused("NoSuchKey", "NoSuchVersion"):
             self._delete(before, stores)
 
@@ -210,7 +212,7 @@ class ObjectKeyExporter:
             version,
             versioned=self.versioned,
             condition=headers,
-            on_bytes=self.report.add_transferred,
+            on_bytes=self.report.add_transferred_bytes,
             original=original,
             has_acls=self.has_acls,
             has_lock=self.has_lock,
@@ -222,9 +224,9 @@ class ObjectKeyExporter:
         if copied.lost or lost_features_record_id(copied.record_id) in self.record.get_copies(self.bucket, version.key):
             record_entries.append((lost_features_record_id(copied.record_id), "\n".join(copied.lost)))
         self.record.add(self.bucket, version.key, record_entries)
-        self.report.add_copied(version.size, read_twice=False)
+        self.report.count_copied_object(version.size, read_twice=False)
 
-    def _prepare_removal(self, copy: Version, stores: WorkerClients) -> None:
+    def _prepare_version_removal(self, copy: Version, stores: WorkerClients) -> None:
         """Prepare a version at the target for removal, by lifting its legal hold.
 
         Raises Refused (OnlyCopy) if no import can have copied the version, and Refused (ObjectLocked) if the hold
@@ -285,8 +287,8 @@ def _minio_replication_headers(version: Version, identity: CopyIdentity, *, vers
 
 
 def _legal_hold_fallback_value(deletes: bool) -> bool | None:
-    """Return the `hold` value for `strengthen_lock`: False (lift the legal hold) with `deletes`, otherwise None (keep
-    it)."""
+    """Return the `hold` value for `strengthen_object_lock`: False (lift the legal hold) with `deletes`, otherwise None
+    (keep it)."""
     return False if deletes else None
 
 

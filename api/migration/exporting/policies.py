@@ -2,7 +2,7 @@
 
 A policy that was written for MinIO is exported unchanged. Any other policy may have parts that MinIO does not support,
 or interprets more broadly. In an Allow statement, such a part is omitted, so the statement allows less. In a Deny
-statement, such a part is widened, so the statement denies more. `Translation.lost` lists each of these parts. The
+statement, such a part is widened, so the statement denies more. `TranslatedPolicy.lost` lists each of these parts. The
 translation handles these differences:
 
 * In MinIO, the resource `BUCKET/*` also covers the bucket itself. So actions on buckets and actions on objects get
@@ -23,7 +23,7 @@ from fnmatch import fnmatchcase
 
 from api.core.access.policies.actions import ACTIONS, expand_action_pattern
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import Json, as_list, has_deny, strip_dialect
+from api.core.access.policies.minio import Json, as_list, has_deny_statement, strip_dialect_element
 from api.core.access.policies.minio_actions import VERSION_ACTIONS
 from metaraft.protocol.iam.model import DIALECT
 
@@ -72,7 +72,7 @@ _WHOLE_BUCKET = re.compile(rf"({ARN}[^/]+)/\*+")
 
 
 @dataclass(slots=True)
-class Translation:
+class TranslatedPolicy:
     """The statements of a policy, translated for MinIO.
 
     `lost` describes the parts that could not be translated exactly. `denies_versions` means that a Deny of
@@ -98,19 +98,19 @@ def normalize_policy(document: object) -> object:
     return {"*": f"{ARN}*"}.get(str(document), str(document).lower() if isinstance(document, bool) else str(document))
 
 
-def translate_identity_policy(text: str, versioned: Collection[str]) -> Translation:
+def translate_identity_policy(text: str, versioned: Collection[str]) -> TranslatedPolicy:
     """Translate the policy of a user, group or access key for MinIO. `versioned` lists the buckets that have or had
     versioning."""
     document = json.loads(text)
     statements = as_list(document["Statement"])
     if DIALECT in document:
-        return Translation([*map(_exclude_admin_actions, json.loads(strip_dialect(text))["Statement"])])
-    if not has_deny(document) and any(map(_grants_administration, statements)):
-        return Translation([*_ADMINISTRATOR])
+        return TranslatedPolicy([*map(_exclude_admin_actions, json.loads(strip_dialect_element(text))["Statement"])])
+    if not has_deny_statement(document) and any(map(_grants_administration, statements)):
+        return TranslatedPolicy([*_ADMINISTRATOR])
     return _PolicyTranslator(document, statements, versioned).run()
 
 
-def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> Translation:
+def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> TranslatedPolicy:
     """Translate a bucket policy for MinIO, which applies it only to anonymous requests. `is_blocked` means that another
     bucket setting blocks anonymous access."""
     document, statements, lost = _parse_bucket_policy(text, bucket), [], []
@@ -125,10 +125,10 @@ def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_bl
                 "requests"
             )
     found = _PolicyTranslator(document, statements, [bucket] if is_versioned else [], is_anonymous=True).run()
-    return Translation([one | {"Principal": {"AWS": ["*"]}} for one in found.statements], lost + found.lost)
+    return TranslatedPolicy([one | {"Principal": {"AWS": ["*"]}} for one in found.statements], lost + found.lost)
 
 
-def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Collection[str]) -> Translation:
+def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Collection[str]) -> TranslatedPolicy:
     """Return the Deny statements of a bucket policy that may apply to `user`, translated into statements for that
     user's own policy."""
     document, statements = _parse_bucket_policy(text, bucket), []
@@ -142,7 +142,7 @@ def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Col
     return _PolicyTranslator(document, statements, versioned, everything=[ARN + bucket, f"{ARN}{bucket}/*"]).run()
 
 
-def denies_users(text: str, bucket: str) -> bool:
+def bucket_policy_denies_users(text: str, bucket: str) -> bool:
     """Return whether a bucket policy has a Deny that is not limited to anonymous requests."""
     statements = as_list(_parse_bucket_policy(text, bucket)["Statement"])
     return any(
@@ -222,20 +222,22 @@ class _PolicyTranslator:
         everything: Collection[str] = (f"{ARN}*",),
     ) -> None:
         self._statements, self._versioned, self._is_anonymous = statements, versioned, is_anonymous
-        self._everything, self._result = [*everything], Translation()
+        self._everything, self._result = [*everything], TranslatedPolicy()
         has_variables = document.get("Version") == "2012-10-17"
         self._unknown_variable = re.compile(r"\$\{(?!aws:username\})" if has_variables else r"\$\{")
 
-    def run(self) -> Translation:
+    def run(self) -> TranslatedPolicy:
         for statement in self._statements:
             parts = (
-                self._translate_allow(statement) if statement["Effect"] == "Allow" else self._translate_deny(statement)
+                self._translate_allow_statement(statement)
+                if statement["Effect"] == "Allow"
+                else self._translate_deny_statement(statement)
             )
             self._result.statements += parts
         self._result.lost = [*dict.fromkeys(self._result.lost)]
         return self._result
 
-    def _translate_allow(self, statement: Json) -> Iterator[Json]:
+    def _translate_allow_statement(self, statement: Json) -> Iterator[Json]:
         lose, covered = self._result.lost.append, _matched_actions(statement)
         if any(one.startswith(("iam:", "trilith:")) for one in covered):
             lose("IAM actions and Trilith-specific actions are left out")
@@ -258,9 +260,9 @@ class _PolicyTranslator:
             yield _make_statement("Allow", {"s3:*"}, resources, conditions)
             return
         for some, patterns in _group_by_resource_type(actions, resources):
-            yield from self._allow_without_versions(statement, some, patterns, conditions)
+            yield from self._allow_current_versions_only(statement, some, patterns, conditions)
 
-    def _allow_without_versions(
+    def _allow_current_versions_only(
         self, statement: Json, actions: set[str], resources: list[str], conditions: Json
     ) -> Iterator[Json]:
         """Yield statements that allow the actions, without extending them to older versions.
@@ -298,7 +300,7 @@ class _PolicyTranslator:
         if current := wider - {"s3:DeleteObject", "s3:ListBucket"}:
             yield _make_statement("Allow", current, versioned, _add_version_condition(conditions, "StringEquals"))
 
-    def _translate_deny(self, statement: Json) -> Iterator[Json]:
+    def _translate_deny_statement(self, statement: Json) -> Iterator[Json]:
         lose, covered, resources = self._result.lost.append, _matched_actions(statement), _s3_resources(statement)
         conditions, unknown = self._translate_conditions(statement)
         if "NotResource" in statement or any(map(self._unknown_variable.search, resources)):

@@ -24,7 +24,7 @@ from api.migration.exporting.encryption import TargetEncryption
 from api.migration.exporting.identities import ClusterIdentities, plan_identities
 from api.migration.exporting.keys import ObjectKeyExporter
 from api.migration.exporting.settings import BucketSettingsExporter
-from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind, reword_for_export
+from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind, reword_message_for_export
 from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.exporting.users import MinioUserSync
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id
@@ -147,7 +147,7 @@ class Export(contextlib.ExitStack):
             self.push(stack.pop_all())
 
     @property
-    def is_equal(self) -> bool:
+    def target_matches_cluster(self) -> bool:
         """Whether `run` left the target with everything that this cluster has, and nothing else."""
         return self.report.is_complete and not self.report.not_copied and not self.report.count.surplus
 
@@ -181,7 +181,7 @@ class Export(contextlib.ExitStack):
                 stack.enter_context(show_progress(report, SourceTotals(), show, every_s))
             self.users = self._plan_user_sync(report.settings, report.differences)
             if self.users is not None:
-                self.users.remove_outdated()
+                self.users.remove_outdated_iam_items()
             for name in self._bucket_names:
                 with self._record_bucket_error(name, report.failed):
                     if get_versioning(self._target, name) is not None:
@@ -193,7 +193,7 @@ class Export(contextlib.ExitStack):
                 with self._record_bucket_error(name, report.failed):
                     self._export_bucket(name)
             if self.users is not None:
-                self.users.create_missing()
+                self.users.create_missing_iam_items()
                 report.settings += self.users.lost
 
     def _read_cluster_users_and_buckets(self) -> None:
@@ -297,7 +297,7 @@ class Export(contextlib.ExitStack):
     def _plan_bucket(self, name: str, plan: Plan) -> None:
         sizes, settings = BucketPlan(name), self._bucket_settings(name)
         exists = get_versioning(self._target, name) is not None
-        plan.left_out += (f"{name}: {reword_for_export(line)}" for line in settings.left_out)
+        plan.left_out += (f"{name}: {reword_message_for_export(line)}" for line in settings.left_out)
         for setting in settings.target_only_settings() if exists else ():
             plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
         if exists and settings.has_lock and self._options.deletes:
@@ -390,18 +390,18 @@ class Export(contextlib.ExitStack):
                     f"{name}: versioning: the target's bucket has versioning, which can be suspended but not turned off"
                 )
                 state = "Suspended"
-            self._switch_versioning(name, state)
-            has_lock, has_acls = settings.enable_target_lock(), has_object_acls(self._source, name)
+            self._set_target_versioning(name, state)
+            has_lock, has_acls = settings.enable_object_lock_at_target(), has_object_acls(self._source, name)
             sender = self._make_key_sender(name, kind, versioned=here.versioned, has_lock=has_lock, has_acls=has_acls)
             if self._options.deletes or (kind == "minio" and here.versioned):
                 self._remove_target_only_versions(here, sender)
             self._send_missing_versions(here, sender, settings)
-            self._switch_versioning(name, state)
-        foreign_key = self._count_after_export(name, kind)
-        lines = [*settings.copy(name, lambda: foreign_key), *settings.finish_pass()]
-        report.settings += map(reword_for_export, lines)
+            self._set_target_versioning(name, state)
+        foreign_key = self._count_objects_after_export(name, kind)
+        lines = [*settings.copy(name, lambda: foreign_key), *settings.copy_inventory_configurations()]
+        report.settings += map(reword_message_for_export, lines)
 
-    def _switch_versioning(self, name: str, state: Versioning) -> None:
+    def _set_target_versioning(self, name: str, state: Versioning) -> None:
         if state and get_versioning(self._target, name) != state:
             set_versioning(self._target, name, state)
 
@@ -411,7 +411,7 @@ class Export(contextlib.ExitStack):
         Newer MinIO releases delete a delete marker with the id `null` only while versioning is suspended. So this step
         also removes such a marker if a version is going to replace it.
         """
-        suspend = cache(partial(self._switch_versioning, here.bucket, "Suspended"))
+        suspend = cache(partial(self._set_target_versioning, here.bucket, "Suspended"))
         with self._wait_for_jobs_on_exit():
             for _, found, _ in self._compare_keys(here, sender.kind):
                 copies = found.surplus if self._options.deletes else ()
@@ -443,18 +443,18 @@ class Export(contextlib.ExitStack):
                     if not version.marker and (tags or sender.has_lock):
                         self._workers.submit(partial(sender.update_tags_and_lock, version, copy, tags=tags))
                 if found.withheld:
-                    report.add_failed(f"{name}/{key}", _SSE_C_MESSAGE)
+                    report.add_failed_item(f"{name}/{key}", _SSE_C_MESSAGE)
                 if found.is_conflict and not self._options.deletes:
                     report.add_conflict(
                         f"{name}/{key}", "the target has a newer object with this key; pass --delete to replace it"
                     )
                 elif found.missing and key.startswith("/") and drops_slashes():
-                    report.add_failed(f"{name}/{key}", "the target does not support keys with a leading slash")
+                    report.add_failed_item(f"{name}/{key}", "the target does not support keys with a leading slash")
                 elif found.missing:
                     prepare()
-                    self._workers.submit(partial(sender.send, key, found))
+                    self._workers.submit(partial(sender.send_missing_versions, key, found))
 
-    def _count_after_export(self, name: str, kind: TargetKind) -> str | None:
+    def _count_objects_after_export(self, name: str, kind: TargetKind) -> str | None:
         """List both stores again, and add the final counts to the report. Return a key whose content exists only at the
         target, if there is one."""
         report, foreign_key = self.report, None
@@ -473,7 +473,7 @@ class Export(contextlib.ExitStack):
                     lost += [LOST_IDS_FEATURE] if kind != "plain" and not has_same_id_and_date(version, copy) else []
                     report.count.add(ObjectCounts(altered=bool(lost), lost=dict.fromkeys(lost, 1)))
                 if found.missing and f"{name}/{key}" not in report.conflicts.first:
-                    report.add_failed(
+                    report.add_failed_item(
                         f"{name}/{key}",
                         "the object still differs at the target after the export; a client may have changed it",
                     )
@@ -483,4 +483,4 @@ class Export(contextlib.ExitStack):
 
 
 def _is_missing_from_version_listing(key: str, listed: Versions, inventory: Inventory) -> bool:
-    return listed[0].version_id == UNLISTED_VERSION_ID if listed else inventory.is_hidden(key)
+    return listed[0].version_id == UNLISTED_VERSION_ID if listed else inventory.is_key_hidden_by_minio(key)

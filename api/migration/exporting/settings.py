@@ -12,7 +12,7 @@ from api.client.s3_writes import put_object_subresource, why_original_headers_un
 from api.core.access.policies.minio import as_list
 from api.migration.exporting.encryption import key_name_from_arn
 from api.migration.exporting.policies import (
-    denies_users,
+    bucket_policy_denies_users,
     make_policy_document,
     normalize_policy,
     translate_bucket_policy,
@@ -69,17 +69,21 @@ class BucketSettingsExporter(SettingsCopier):
             # Skip the bucket policy, because a setting that could not be read may be what blocks public access.
             self._wanted.documents.pop("policy", None)
         policy = self._wanted.documents.get("policy", b"").decode()
-        self.denies_users = bool(policy) and denies_users(policy, bucket)
+        self.denies_users = bool(policy) and bucket_policy_denies_users(policy, bucket)
         """Whether the bucket policy has a Deny that applies to users, and not only to anonymous requests."""
         if is_minio:
-            self._adapt_to_minio()
+            self._adapt_settings_to_minio()
         self.left_out = self._wanted.left_out
         """A report line for each setting, or part of a setting, that the target does not support."""
 
     def target_only_settings(self) -> list[str]:
         """Return the S3 query parameter (such as `cors`) of each setting that exists only at the target."""
         names = (name for name in _REMOVABLE if name in _MINIO_SETTINGS or not self._is_minio)
-        return [name for name in names if self._is_unset_in_cluster(name) and self._current_value(self._bucket, name)]
+        return [
+            name
+            for name in names
+            if self._is_setting_unset_in_cluster(name) and self._current_setting_value(self._bucket, name)
+        ]
 
     def revoke_public_access(self) -> None:
         """Revoke public access to the target's bucket, unless this cluster grants the same access.
@@ -91,35 +95,35 @@ class BucketSettingsExporter(SettingsCopier):
         with contextlib.suppress(ValueError, LookupError, TypeError):  # the bucket has no policy
             policy = json.loads(self._fetch_target_document(bucket, "policy"))
             denials = [one for one in as_list(policy["Statement"]) if one["Effect"] == "Deny"]
-            if not self._matches_cluster("policy") and denials != as_list(policy["Statement"]):
+            if not self._setting_matches_cluster("policy") and denials != as_list(policy["Statement"]):
                 if denials:
                     put_object_subresource(
                         self._target, path, {"policy": ""}, json.dumps(policy | {"Statement": denials}).encode()
                     )
                 else:
-                    self._remove("policy")
+                    self._remove_target_setting("policy")
         if not self._is_minio and self._wanted.acl is not None and not self._wanted.acl.grants:
             with contextlib.suppress(Refused):  # not every store has ACLs; `copy` reports an ACL that stays public
                 if b"/groups/global/" in self._fetch_target_document(bucket, "acl"):
                     self._target.call("PUT", path, query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
         if (
             "lifecycle" in self._wanted.documents
-            and self._current_value(bucket, "lifecycle")
-            and not self._matches_cluster("lifecycle")
+            and self._current_setting_value(bucket, "lifecycle")
+            and not self._setting_matches_cluster("lifecycle")
         ):
-            self._remove("lifecycle")
+            self._remove_target_setting("lifecycle")
         for name in self.target_only_settings() if self._deletes else ():
-            self._remove(name)
+            self._remove_target_setting(name)
         if self._wanted.quota_bytes or self._deletes:
             self._copy_quota(bucket, self._wanted.quota_bytes)
 
-    def enable_target_lock(self) -> bool:
+    def enable_object_lock_at_target(self) -> bool:
         """Enable object lock at the target if this cluster's bucket has it. Return whether both buckets now have object
         lock."""
-        if self.has_lock and not self._current_value(self._bucket, LOCK):
+        if self.has_lock and not self._current_setting_value(self._bucket, LOCK):
             with contextlib.suppress(Refused):  # `copy` later reports that the target refused object lock
                 self.pause_default_retention(always=True)
-        return self.has_lock and bool(self._current_value(self._bucket, LOCK))
+        return self.has_lock and bool(self._current_setting_value(self._bucket, LOCK))
 
     def pause_default_retention(self, *, always: bool = False) -> None:
         """Remove the target's default retention, so that it does not apply to the copies. `copy` later sets this
@@ -127,7 +131,7 @@ class BucketSettingsExporter(SettingsCopier):
         if always or (self.has_lock and self.has_default_retention(self._bucket)):
             put_object_subresource(self._target, s3_path(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
 
-    def _adapt_to_minio(self) -> None:
+    def _adapt_settings_to_minio(self) -> None:
         documents, left_out = self._wanted.documents, self._wanted.left_out
         is_blocked = "RestrictPublicBuckets" in normalize_setting(
             PUBLIC_ACCESS_BLOCK, documents.get(PUBLIC_ACCESS_BLOCK, b"")
@@ -152,10 +156,10 @@ class BucketSettingsExporter(SettingsCopier):
         for arn in _element_texts(documents.get("encryption", b""), "KMSMasterKeyID"):
             documents["encryption"] = documents["encryption"].replace(arn.encode(), key_name_from_arn(arn).encode())
 
-    def _is_unset_in_cluster(self, name: str) -> bool:
+    def _is_setting_unset_in_cluster(self, name: str) -> bool:
         return name not in self._wanted.documents and SETTINGS[name].title not in self._wanted.unreadable
 
-    def _remove(self, name: str) -> None:
+    def _remove_target_setting(self, name: str) -> None:
         path = s3_path(self._bucket)
         if name == "notification":
             put_object_subresource(self._target, path, {name: ""}, xml.document("NotificationConfiguration", []))
@@ -163,13 +167,13 @@ class BucketSettingsExporter(SettingsCopier):
             self._target.call("DELETE", path, query={name: ""}).body()
         self._record.set_setting(self._bucket, name, None)
 
-    def _matches_cluster(self, name: str) -> bool:
+    def _setting_matches_cluster(self, name: str) -> bool:
         """Return whether a setting has the same value at the target as in this cluster."""
         wanted, current = self._wanted.documents.get(name, b""), self._fetch_target_document(self._bucket, name)
         with contextlib.suppress(ValueError):
             if name == "policy" and normalize_policy(json.loads(wanted)) == normalize_policy(json.loads(current)):
                 return True
-        return self._is_up_to_date(
+        return self._is_setting_up_to_date(
             self._bucket, name, normalize_setting(name, wanted), normalize_setting(name, current)
         )
 
@@ -185,7 +189,7 @@ class BucketSettingsExporter(SettingsCopier):
         return document if has_setting_value(document) else b""
 
     @override
-    def _is_replaceable(self, bucket: str, name: str, current: str) -> bool:
+    def _may_overwrite_setting(self, bucket: str, name: str, current: str) -> bool:
         return True
 
     @override
@@ -196,9 +200,11 @@ class BucketSettingsExporter(SettingsCopier):
 
         The setting is read back, because a store may silently drop elements that it does not support.
         """
-        if normalize_setting(name, document) == SETTINGS[name].default and not self._current_value(bucket, name):
+        if normalize_setting(name, document) == SETTINGS[name].default and not self._current_setting_value(
+            bucket, name
+        ):
             return ""
-        if name == "policy" and self._matches_cluster(name):
+        if name == "policy" and self._setting_matches_cluster(name):
             return ""
         if (why := super()._store_setting(bucket, name, document, find_non_imported_key)) or name == "policy":
             return why
@@ -207,7 +213,7 @@ class BucketSettingsExporter(SettingsCopier):
             - _count_elements_with_values(self._fetch_target_document(bucket, name))
         )
         if name == "lifecycle" and (limits := [one for one in dropped if one in _LIFECYCLE_RESTRICTIONS]):
-            self._remove(name)
+            self._remove_target_setting(name)
             return (
                 f"the rules were not set, because the target ignores {', '.join(limits)} and would delete more than "
                 "intended"
@@ -219,7 +225,7 @@ class BucketSettingsExporter(SettingsCopier):
         """Return a report line if the setting exists only at the target. Nothing is deleted, because
         `revoke_public_access` has already removed what may be removed."""
         is_known = name in _MINIO_SETTINGS or (name in _REMOVABLE and not self._is_minio)
-        if not is_known or not self._current_value(bucket, name):
+        if not is_known or not self._current_setting_value(bucket, name):
             return ""
         return "this setting exists only at the target" + ("; pass --delete to remove it" if name in _REMOVABLE else "")
 

@@ -56,7 +56,7 @@ class TargetClient(AdminClient, SourceClient):
         return super().send_bytes(method, path, body, query, {**md5, **(headers or {})})
 
 
-def reword_for_export(text: str) -> str:
+def reword_message_for_export(text: str) -> str:
     """Reword a message of the import engine for an export. The engine calls its destination "this cluster", whereas in
     an export this cluster is the source."""
     text = text.replace("this cluster", "the target").replace("not imported", "not exported")

@@ -35,7 +35,7 @@ class ItemsNotTakenOver(NamedTuple):
                 return cls(Path(config.home, REPORT_FILE).read_text(errors="replace"))
         return cls("", 1000 * (datetime.fromisoformat(takeover.finished).timestamp() + 1))
 
-    def may_include(self, bucket: str, key: str, date_ms: int) -> bool:
+    def may_include_version(self, bucket: str, key: str, date_ms: int) -> bool:
         """Return whether the takeover may have left out the MinIO version with this key and date."""
         names = (f"{bucket}: ", f"{bucket}/{key}: ", f"{bucket}/{key} version ")
         return date_ms <= self.unknown_until_ms or any(

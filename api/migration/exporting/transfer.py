@@ -10,7 +10,7 @@ from api.client.http import Response, http_status_of
 from api.client.s3_writes import complete_upload, part_element
 from api.core.encryption.headers import SSE
 from api.migration.exporting.encryption import TargetEncryption
-from api.migration.exporting.stores import TargetKind, reword_for_export
+from api.migration.exporting.stores import TargetKind, reword_message_for_export
 from api.migration.importing.alignment import copy_record_id
 from api.migration.importing.checksums import CHECKSUM_MODE_HEADER
 from api.migration.importing.listing import NULL
@@ -45,7 +45,7 @@ class ExportTransfer(Transfer):
         """Send the version, and check its copy with a HEAD request.
 
         Raises Corrupt (BadCopy) if the copy has a different size or is not encrypted, and the errors of `Transfer.run`
-        and `TargetEncryption.choose_headers`.
+        and `TargetEncryption.choose_encryption_headers`.
         """
         self._sent_headers: dict[str, str] = {}
         self._lost_features: list[str] = []
@@ -101,7 +101,7 @@ class ExportTransfer(Transfer):
         headers, lost = build_copy_headers(
             response, self.stores.extra, self._path, self._version_query, has_acls=self.has_acls, has_lock=self.has_lock
         )
-        encryption, lacking = self.encryption.choose_headers(self.stores.target, headers)
+        encryption, lacking = self.encryption.choose_encryption_headers(self.stores.target, headers)
         headers = {name: value for name, value in headers.items() if not name.startswith(SSE)} | encryption
         if self.has_lock and response.headers.get(HOLD) == "OFF":
             headers[HOLD] = "OFF"
@@ -110,7 +110,7 @@ class ExportTransfer(Transfer):
             lacking.append("storage classes that the target does not have")
         if self._checksum is None and self._had_checksum:
             lacking.append("checksums that the target does not accept")
-        self._sent_headers, self._lost_features = headers, [*map(reword_for_export, lost), *lacking]
+        self._sent_headers, self._lost_features = headers, [*map(reword_message_for_export, lost), *lacking]
         return headers | self._commit_headers, []
 
     @override

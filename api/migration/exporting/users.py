@@ -67,7 +67,7 @@ class MinioUserSync:
         current = _comparable_iam_items(self._current)
         return [one for one, value in _comparable_iam_items(self._wanted).items() if current.get(one) != value]
 
-    def remove_outdated(self) -> None:
+    def remove_outdated_iam_items(self) -> None:
         """Remove from MinIO the users, groups, policies and keys that differ from the plan. For a user who exists in
         this cluster, also remove the access keys that exist only in MinIO."""
         current, surplus = self._current, self.target_only_items()
@@ -79,7 +79,7 @@ class MinioUserSync:
         removed = {*gone, *changed, *(surplus if self._deletes else ())}
         for kind, name in sorted(removed, key=lambda one: (("key", "user", "group", "policy").index(one[0]), one)):
             with self._record_refusal(f"{kind} {name}", "not removed from the target: "):
-                self._remove(kind, name)
+                self._remove_iam_item(kind, name)
                 self.removed += (kind, name) in surplus
         self.lost += (
             f"{kind} {name}: it exists only at the target; pass --delete to remove it"
@@ -98,7 +98,7 @@ class MinioUserSync:
         if removed:
             self._current = self._read_iam_state()
 
-    def create_missing(self) -> None:
+    def create_missing_iam_items(self) -> None:
         """Create the users, groups, policies and keys that are missing in MinIO."""
         wanted, changes = self._wanted, self.changed_items()
         policies, users, groups, keys = (
@@ -109,7 +109,7 @@ class MinioUserSync:
                 self._target.call_admin("PUT add-canned-policy", json.dumps(wanted.policies[name]).encode(), name=name)
         for name in users:
             with self._record_refusal(f"user {name}"):
-                self._set_secret(name, secrets.token_hex(20), "enabled")
+                self._set_user_secret_and_status(name, secrets.token_hex(20), "enabled")
                 self._attach_policies(name, wanted.user_policies.get(name, ()), is_group=False)
         for name in [
             name for name, group in wanted.groups.items() if name in groups or {*users} & {*(group.members or ())}
@@ -118,14 +118,14 @@ class MinioUserSync:
                 self._configure_group(name, is_new=name in groups)
         for name in keys:
             with self._record_refusal(f"key {name}"):
-                self._add_key(name, wanted.keys[name])
+                self._add_access_key(name, wanted.keys[name])
         for name in users:
             with self._record_refusal(f"user {name}"):
                 self._require_dependencies_created(
                     f"group {group}" for group, one in wanted.groups.items() if name in (one.members or ())
                 )
                 if f"user {name}" not in self._failed:
-                    self._set_secret(name, wanted.users[name].secret, wanted.users[name].status)
+                    self._set_user_secret_and_status(name, wanted.users[name].secret, wanted.users[name].status)
         for name in (name for name in keys if f"key {name}" not in self._failed):
             with self._record_refusal(f"key {name}"):
                 self._set_key_secret_and_status(name, wanted.keys[name])
@@ -150,7 +150,7 @@ class MinioUserSync:
                 "Incomplete", f"it was not activated, because the {lacking} could not be created at the target"
             )
 
-    def _remove(self, kind: str, name: str) -> None:
+    def _remove_iam_item(self, kind: str, name: str) -> None:
         admin = self._target.call_admin
         if kind == "group":
             if members := json.loads(admin("GET group", group=name)).get("members"):
@@ -176,7 +176,7 @@ class MinioUserSync:
             self._attach_policies(name, self._wanted.group_policies.get(name, ()), is_group=True)
         self._target.call_admin("PUT set-group-status", group=name, status=group.status)
 
-    def _set_secret(self, name: str, secret: str, status: str) -> None:
+    def _set_user_secret_and_status(self, name: str, secret: str, status: str) -> None:
         self._target.call_admin("PUT add-user", {"secretKey": secret, "status": status}, accessKey=name)
 
     def _attach_policies(self, name: str, policies: tuple[str, ...], *, is_group: bool) -> None:
@@ -185,7 +185,7 @@ class MinioUserSync:
             holder = {"userOrGroup": name, "isGroup": str(is_group).lower()}
             self._target.call_admin("PUT set-user-or-group-policy", policyName=",".join(policies), **holder)
 
-    def _add_key(self, name: str, key: ExportedKey) -> None:
+    def _add_access_key(self, name: str, key: ExportedKey) -> None:
         """Create an access key with a random secret. MinIO creates every key as active, and only for an enabled
         user."""
         fields: dict[str, object] = {"accessKey": name, "name": key.name, "description": key.description}

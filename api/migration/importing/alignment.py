@@ -112,7 +112,7 @@ def compare_versions(
     return VersionDifference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
 
 
-def pair_with_copies(
+def pair_versions_with_copies(
     source: Versions, target: Versions, difference: VersionDifference
 ) -> list[tuple[Version, Version]]:
     """Pair each source version that is already copied with its copy."""

@@ -68,7 +68,7 @@ def _give_up_or_back_off(error: TrilithError, attempt: int, bucket: str, stores:
     if attempt == ATTEMPTS or (http_status_of(error) == "507" and not is_from_source(error)):
         raise error
     asked_s = error.retry_after_s
-    time.sleep(_BACKOFF.delay_after(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
+    time.sleep(_BACKOFF.delay_after_failures(attempt + 1) if asked_s is None else min(asked_s, _BACKOFF.longest_s))
     return False
 
 

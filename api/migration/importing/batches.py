@@ -24,7 +24,7 @@ class SmallObjectBatcher:
         self._waiting: list[Version] = []
         self._bytes = 0
 
-    def add_if_batchable(self, versions: Versions) -> bool:
+    def add_key_if_batchable(self, versions: Versions) -> bool:
         """Add a key to the batch if it has only one version, and that version is small and can be read directly from
         local files. Return whether the key was added."""
         if len(versions) > 1 or (version := versions[0]).plain is None:
@@ -42,7 +42,7 @@ class SmallObjectBatcher:
             self._waiting, self._bytes = [], 0
 
 
-def read_as_batch_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> BatchedPut | None:
+def read_version_as_batched_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> BatchedPut | None:
     """Read a small version directly from the source's local files, and return its PUT entry for a batch, with the extra
     `headers`. Return None if the version must be sent in a separate request."""
     assert version.plain is not None

@@ -20,7 +20,7 @@ from api.migration.importing.alignment import (
     copy_record_id,
     has_original_id_and_date,
     lost_features_record_id,
-    pair_with_copies,
+    pair_versions_with_copies,
 )
 from api.migration.importing.attempts import FATAL_CODES
 from api.migration.importing.batches import SmallObjectBatcher
@@ -176,7 +176,7 @@ class Import:
                 only = self._keys_to_compare(name, known.get(name), None if changed is None else changed.get(name, {}))
                 with Inventory(self.source, name, only) as inventory:
                     try:
-                        inventory.read_keys(self.source, self.workers)
+                        inventory.read_selected_keys(self.source, self.workers)
                         self._import_bucket(
                             inventory, _BucketResults(ObjectCounts(), []) if only is None else known[name]
                         )
@@ -187,8 +187,8 @@ class Import:
                 if is_fatal_for_import(error):
                     raise
                 self.source.close()  # the connection may have an unread response
-                self.report.add_failed(name, f"{error.code}: {error.message}")
-        self.report.settings += self._settings.finish_pass()
+                self.report.add_failed_item(name, f"{error.code}: {error.message}")
+        self.report.settings += self._settings.copy_inventory_configurations()
         self.report.differences = [*self._settings.differences]
         self.completed_passes += 1
 
@@ -215,7 +215,7 @@ class Import:
             self.report.settings.append(
                 f"{name}: versioning: it is {state} at the source, but remains {kept} in this cluster"
             )
-        has_lock = kept == "Enabled" and self._settings.enable_lock(name)
+        has_lock = kept == "Enabled" and self._settings.enable_object_lock(name)
         if obstacle := why_original_headers_unsupported(self.target, name):
             self.report.settings.append(f"{name}: {NEW_IDS_NOTICE}: {obstacle}")
         is_enabled = False
@@ -270,12 +270,14 @@ class Import:
         equal_before, others_before = report.equal, report.copied + report.unequal
         is_spared = inventory.is_empty and self.deletes
         if self.tally is not None:
-            total.add(self.tally.pop_counts(name, inventory.only), -1)
+            total.add(self.tally.pop_version_counts(name, inventory.only), -1)
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
         count, is_changed, checks_permissions = ObjectCounts(), False, not findings.notes
-        batches = SmallObjectBatcher(lambda versions: self.workers.submit_large(partial(copier().copy_batch, versions)))
+        batches = SmallObjectBatcher(
+            lambda versions: self.workers.submit_large_job(partial(copier().copy_batch, versions))
+        )
         for each in self._yield_keys_and_remove_copied_batches(
-            inventory, self._compare_with_cluster(inventory, tags=True), batches
+            inventory, self._compare_source_with_cluster(inventory, tags=True), batches
         ):
             key, there, here, difference, _ = each
             if checks_permissions and (sample := next((one for one in there if not one.marker), None)) is not None:
@@ -288,7 +290,7 @@ class Import:
             report.equal_bytes += sum(version.size for version in there[: each.counted.present])
             self._submit_tag_and_lock_checks(inventory, each, copier, has_lock=has_lock)
             if difference.missing and key.startswith("/") and drops_slashes():
-                report.add_failed(
+                report.add_failed_item(
                     f"{name}/{key}",
                     "this cluster does not accept keys with a leading slash while the setting s3.like_minio is on",
                 )
@@ -296,17 +298,17 @@ class Import:
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)
                 is_changed = True
-                if not here and not copier().retains_by_default and batches.add_if_batchable(there):
+                if not here and not copier().retains_by_default and batches.add_key_if_batchable(there):
                     continue
                 is_large = any(version.size > _SMALL_BYTES_MAX for version in difference.missing)
-                submit = self.workers.submit_large if is_large else self.workers.submit
+                submit = self.workers.submit_large_job if is_large else self.workers.submit
                 submit(partial(copier().copy, key, there, here))
             elif difference.stale:
                 self._mark_key_failed_or_conflicting(name, key)
         batches.flush()
         self.workers.wait()
         altered = total.altered + count.altered
-        total.add(self._count_after_copy(inventory) if is_changed else count)
+        total.add(self._count_objects_after_copy(inventory) if is_changed else count)
         report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
             report.settings.append(
@@ -362,7 +364,7 @@ class Import:
         self, inventory: Inventory, key: KeyComparison, copier: Callable[[], KeyCopier], *, has_lock: bool
     ) -> None:
         """Submit a comparison job for each existing copy whose tags or object lock may differ from its original."""
-        for version, copy in pair_with_copies(key.source, key.target, key.difference) if key.target else ():
+        for version, copy in pair_versions_with_copies(key.source, key.target, key.difference) if key.target else ():
             if version.marker:
                 continue
             if version.tags is not None and copy.tags is not None:
@@ -372,7 +374,7 @@ class Import:
             if (lock := has_lock and version.locked is not False) or tags:
                 self.workers.submit(partial(copier().sync_tags_and_lock, version, copy, tags=tags, lock=lock))
 
-    def _compare_with_cluster(self, inventory: Inventory, *, tags: bool = False) -> Iterator[KeyComparison]:
+    def _compare_source_with_cluster(self, inventory: Inventory, *, tags: bool = False) -> Iterator[KeyComparison]:
         """Compare the source's listing (`inventory`) with a fresh listing of this cluster. Yield the result for each
         key, and store the key's version counts for later import passes."""
         name = inventory.bucket
@@ -393,21 +395,21 @@ class Import:
         if self.mover is not None:
             self._unresolved_keys.add(key)
         if self.tally is not None:
-            self.tally.mark_unresolved(name, key)
+            self.tally.mark_key_for_next_pass(name, key)
 
-    def _count_after_copy(self, inventory: Inventory) -> ObjectCounts:
+    def _count_objects_after_copy(self, inventory: Inventory) -> ObjectCounts:
         """List the bucket in this cluster again, and return the final counts. Each key that still lacks a source
         version is reported as failed."""
         count, report = ObjectCounts(), self.report
         if self.tally is not None:
-            self.tally.pop_counts(inventory.bucket, inventory.only)
-        for each in self._compare_with_cluster(inventory):
+            self.tally.pop_version_counts(inventory.bucket, inventory.only)
+        for each in self._compare_source_with_cluster(inventory):
             count.add(each.counted)
             if each.difference.missing:
                 self._mark_key_failed_or_conflicting(inventory.bucket, each.key)
                 name = f"{inventory.bucket}/{each.key}"
                 if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
-                    report.add_failed(name, "the object is still missing in this cluster after the import")
+                    report.add_failed_item(name, "the object is still missing in this cluster after the import")
         return count
 
     def _find_non_imported_key(self, inventory: Inventory) -> str | None:
@@ -432,7 +434,7 @@ def _count_key_versions(
     missing, others = difference.missing, (*difference.stale, *difference.foreign)
     surplus = len(others) if versioned else int(bool(others) and not missing and target[-1] in others)
     count = ObjectCounts(len(source), len(source) - len(missing), surplus)
-    for version, copy in pair_with_copies(source, target, difference) if target else ():
+    for version, copy in pair_versions_with_copies(source, target, difference) if target else ():
         lost = copies.get(lost_features_record_id(copy_record_id(copy.version_id, copy.etag)), "").splitlines()
         if not has_original_id_and_date(version, copy):
             lost.append(LOST_IDS_FEATURE)

@@ -73,7 +73,7 @@ class _Event(msgspec.Struct, rename="camel"):
     s3: _EventSubject
 
 
-class _Message(msgspec.Struct, rename="pascal"):
+class _MinioEventMessage(msgspec.Struct, rename="pascal"):
     records: list[_Event] | None
 
 
@@ -149,7 +149,7 @@ class MinioChangeTracker:
         for client in self._clients:
             client.interrupt()
 
-    def take_changes(self) -> tuple[ChangedKeys, float]:
+    def take_changed_keys(self) -> tuple[ChangedKeys, float]:
         """Return and clear the changes since the last call. Also return the Unix time up to which the changes are
         complete, provided that no events were lost (`gap` is empty)."""
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
@@ -201,7 +201,7 @@ class MinioChangeTracker:
     ) -> None:
         rest = b""
         with client, contextlib.suppress(ValueError, msgspec.DecodeError, RecursionError):
-            while not self.gap and len(rest) < _LINE_BYTES_MAX and (piece := response.read_available()):
+            while not self.gap and len(rest) < _LINE_BYTES_MAX and (piece := response.read_available_bytes()):
                 *lines, rest = (rest + piece).lstrip().split(b"\n")
                 if not lines and not rest:
                     position.record_keepalive(time.time())
@@ -219,7 +219,7 @@ class MinioChangeTracker:
             )
 
     def _handle_event_line(self, line: bytes) -> None:
-        for event in msgspec.json.decode(line, type=_Message).records or ():
+        for event in msgspec.json.decode(line, type=_MinioEventMessage).records or ():
             bucket, key = event.s3.bucket.name, event.s3.object.key
             with self._lock:
                 if not key or self._count >= KEYS_MAX:

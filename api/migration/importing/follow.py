@@ -33,8 +33,8 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
         while True:
             started_s, before = time.monotonic(), (report.copied, report.deleted, report.retagged)
             try:
-                with report.restore_on_failure() if passes.completed_passes else contextlib.nullcontext():
-                    changed, as_of_s = listener.take_changes()
+                with report.restore_results_if_pass_fails() if passes.completed_passes else contextlib.nullcontext():
+                    changed, as_of_s = listener.take_changed_keys()
                     names = buckets or tuple(list_buckets(passes.source))
                     passes.run(names, changed)
             except Unavailable as error:
@@ -54,7 +54,7 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
             if ended_s - changed_s < _STATUS_INTERVAL_S or ended_s - printed_s >= _STATUS_INTERVAL_S:
                 as_of = datetime.fromtimestamp(as_of_s).astimezone()
                 counts_text = f"{report.copied - before[0]:,} copied, {report.deleted - before[1]:,} deleted"
-                state = report.summarize_state(kept_buckets=len(gone))
+                state = report.summarize_comparison_with_source(kept_buckets=len(gone))
                 say(f"{state} as of {as_of:%H:%M:%S} ({counts_text}, {ended_s - started_s:.1f} s)")
                 failures = [f"{name}: {why}" for name, why in (report.failed.first | report.conflicts.first).items()]
                 findings = (sorted(failures) + report.not_copied)[:_FINDINGS_MAX]
@@ -74,11 +74,11 @@ class _ChangeListener:
         self._changes: MinioChangeTracker | None = None
         self._is_refused = False
 
-    def take_changes(self) -> tuple[ChangedKeys | None, float]:
+    def take_changed_keys(self) -> tuple[ChangedKeys | None, float]:
         """Return the changed keys that the next import pass must compare (None for all keys), and the Unix time up to
         which that pass's result will be valid."""
         if self._changes is not None:
-            taken = self._changes.take_changes()
+            taken = self._changes.take_changed_keys()
             if not self._changes.gap:
                 return taken
             self._say(f"listing all buckets again, because events may be missing: {self._changes.gap}")

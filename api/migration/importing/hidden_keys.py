@@ -64,7 +64,7 @@ def _decrypt_archive_tail(response: Response) -> bytes:
     The body consists of the byte 1, a key, and encrypted pieces in the format of `api.operator.minio.admin.encryption`,
     with a nonce of zeros.
     """
-    cipher = AESGCM(response.read_prefix(33)[1:])
+    cipher = AESGCM(response.read_start_of_body(33)[1:])
     tag = cipher.encrypt(bytes(12), b"", None)
     pieces = deque(enumerate(_read_encrypted_pieces(response), 1), _PIECES_MAX)
     plain = io.BytesIO()
@@ -78,5 +78,5 @@ def _decrypt_archive_tail(response: Response) -> bytes:
 def _read_encrypted_pieces(response: Response) -> Iterator[bytes]:
     """Yield the encrypted pieces of a response body. A truncated body lacks its final piece, which decryption
     detects."""
-    while piece := response.read_prefix(_SEALED_BYTES):
+    while piece := response.read_start_of_body(_SEALED_BYTES):
         yield piece

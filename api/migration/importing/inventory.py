@@ -71,7 +71,7 @@ class Inventory(TemporaryDatabase):
     def __init__(self, client: S3Client, bucket: str, only: Mapping[str, AddedVersion | None] | None = None) -> None:
         """List the entire bucket, and raise the errors of the source if that fails.
 
-        If `only` selects some keys of a MinIO bucket, nothing is listed until `read_keys` is called.
+        If `only` selects some keys of a MinIO bucket, nothing is listed until `read_selected_keys` is called.
         """
         super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         self.only = only
@@ -117,7 +117,7 @@ class Inventory(TemporaryDatabase):
         Each version is confirmed with HEAD, unless it is immutable and its record id is in `copied`. Raises Corrupt
         (BadListing) if HEAD does not find a version that the source still lists.
         """
-        listed = tuple(one for one in self._list_key(client, key) if not one.damage) or seen
+        listed = tuple(one for one in self._list_versions_of_key(client, key) if not one.damage) or seen
         if not self.versioned:
             listed = listed[-1:] or (Version(key, NULL, ""),)
         found, gone = [], set()
@@ -128,7 +128,7 @@ class Inventory(TemporaryDatabase):
                 found.append(_apply_head_result(version, shown))
             elif version.size or not key.endswith("/"):  # stores with real folders may list a folder as a key
                 gone.add(version)
-        if gone and not gone.isdisjoint(self._list_key(client, key)):
+        if gone and not gone.isdisjoint(self._list_versions_of_key(client, key)):
             raise Corrupt("BadListing", "the source lists this object, but returns 404 when it is read")
         self._replace_versions(key, found)
         return tuple(found)
@@ -183,7 +183,7 @@ class Inventory(TemporaryDatabase):
                 f"{self.bucket}: ListObjectsV2 failed with {error.code}, so objects that appear only in that listing "
                 "are not copied"
             )
-        if self.hides_versions and not self.is_partial and self._newest_has_version_id(client):
+        if self.hides_versions and not self.is_partial and self._newest_object_has_version_id(client):
             self.notes.append(
                 f"{self.bucket}: versioning: objects at the source have version ids, "
                 "but their versions cannot be listed"
@@ -194,7 +194,7 @@ class Inventory(TemporaryDatabase):
         if from_minio and not self.is_empty:
             self._add_keys_omitted_by_minio(client)
 
-    def read_keys(self, client: S3Client, workers: Workers) -> None:
+    def read_selected_keys(self, client: S3Client, workers: Workers) -> None:
         """Look up the keys that were selected at construction (`only`) at the source, in parallel. Raises the errors of
         the source."""
         keys = self.only or {}
@@ -205,14 +205,14 @@ class Inventory(TemporaryDatabase):
 
     def _add_key(self, client: S3Client, key: str, addition: AddedVersion | None = None) -> bool:
         """Look up one key in MinIO, store its versions in the inventory, and return whether it exists."""
-        found = self._list_key(client, key, addition)
+        found = self._list_versions_of_key(client, key, addition)
         if not found and (shown := head_version(client, self.bucket, key)) is not None:
             found = (replace(shown, version_id=UNLISTED_VERSION_ID if self.versioned else NULL),)
         self._replace_versions(key, found)
         self._count += len(found)
         return bool(found)
 
-    def _list_key(self, client: S3Client, key: str, addition: AddedVersion | None = None) -> Versions:
+    def _list_versions_of_key(self, client: S3Client, key: str, addition: AddedVersion | None = None) -> Versions:
         if self.only is not None and not key.endswith("/") and (addition or not self.versioned):
             current = fetch_current_minio_version(client, self.bucket, key)
             if current is None and not self.versioned:
@@ -233,7 +233,7 @@ class Inventory(TemporaryDatabase):
                     raise Corrupt(
                         "BadAnswer", "MinIO's admin call inspect-data did not return the keys that MinIO lists"
                     )
-                for key in sorted(filter(self.is_hidden, stored)):
+                for key in sorted(filter(self.is_key_hidden_by_minio, stored)):
                     # MinIO never lists a hidden key whose last path segment is a prefix of `xl.meta`, whatever prefix
                     # is requested.
                     if not self._add_key(client, key) and KEY_FILE.startswith(key.rpartition("/")[2] or "/"):
@@ -250,7 +250,7 @@ class Inventory(TemporaryDatabase):
                     f"and failed with {error.code}"
                 )
 
-    def is_hidden(self, key: str) -> bool:
+    def is_key_hidden_by_minio(self, key: str) -> bool:
         """Return whether a key is missing from the inventory because MinIO hides it. MinIO does not list a key if one
         of its parent folders has the same name as an object."""
 
@@ -313,7 +313,7 @@ class Inventory(TemporaryDatabase):
             raise Refused("NoSuchBucket", f"the source has no bucket {self.bucket!r}")
         return state
 
-    def _newest_has_version_id(self, client: S3Client) -> bool:
+    def _newest_object_has_version_id(self, client: S3Client) -> bool:
         """Return whether the newest object has a version id, which proves that the bucket has versioning. HEAD returns
         the id even to an access key that may only read objects."""
         with contextlib.suppress(Refused):  # an unreadable object is reported later, when it is copied

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import put_object_subresource, strengthen_lock, tagging_document
+from api.client.s3_writes import put_object_subresource, strengthen_object_lock, tagging_document
 from api.migration.importing.alignment import (
     VersionDifference,
     compare_versions,
@@ -21,7 +21,7 @@ from api.migration.importing.alignment import (
     version_id_from_record_id,
 )
 from api.migration.importing.attempts import retry_key_operation
-from api.migration.importing.batches import read_as_batch_put, send_batch
+from api.migration.importing.batches import read_version_as_batched_put, send_batch
 from api.migration.importing.direct import DirectClient
 from api.migration.importing.inventory import UNLISTED_VERSION_ID, Inventory
 from api.migration.importing.listing import NULL, Version, Versions, list_cluster_versions, list_key_versions
@@ -29,7 +29,7 @@ from api.migration.importing.metadata import fetch_active_lock, fetch_tags_if_di
 from api.migration.importing.record import ImportRecord
 from api.migration.importing.report import Report, add_kms_advice
 from api.migration.importing.transfer import CopyResult, Transfer, WorkerClients, describe_copy_differences
-from api.protocols.s3.formats.originals import QUIET, original_header
+from api.protocols.s3.formats.originals import QUIET, original_attributes_header
 from cluster.errors import Corrupt, Refused, suppress_refused
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.originals import OriginalAttributes, is_version_id
@@ -108,12 +108,16 @@ class KeyCopier:
                 if (
                     original
                     and original.version_id
-                    and (put := read_as_batch_put(stores.source, version, condition | original_header(original)))
+                    and (
+                        put := read_version_as_batched_put(
+                            stores.source, version, condition | original_attributes_header(original)
+                        )
+                    )
                 ):
                     puts[put.key] = put
                     record_ids[put.key] = copy_record_id(original.version_id, version.etag), source_record_id(version)
         # Add the copies to the import record before writing them, so that they are recognized as copies after a crash.
-        self.record.add_all(bucket, [(key, *pair) for key, pair in record_ids.items()])
+        self.record.add_copies(bucket, [(key, *pair) for key, pair in record_ids.items()])
         stored = send_batch(stores.target, bucket, [*puts.values()])
         for version in versions:
             if (headers := stored.get(key := version.key)) is None:
@@ -123,8 +127,8 @@ class KeyCopier:
                 describe_copy_differences(version, puts[key].headers, headers, headers["etag"].strip('"'))
             ):
                 self.record.add(bucket, key, [(lost_features_record_id(record_ids[key][0]), lost)])
-            self.report.add_transferred(version.size)
-            self.report.add_copied(version.size, read_twice=False)
+            self.report.add_transferred_bytes(version.size)
+            self.report.count_copied_object(version.size, read_twice=False)
 
     def sync_tags_and_lock(
         self, source: Version, copy: Version, stores: WorkerClients, *, tags: bool, lock: bool
@@ -155,9 +159,12 @@ class KeyCopier:
                 return "different tags or a different object lock at the source; pass --tags to copy them"
             if other is not None:
                 put_object_subresource(
-                    target, path, which | {"tagging": ""}, tagging_document(other), self._no_event_header
+                    target, path, which | {"tagging": ""}, tagging_document(other), self._suppress_event_header
                 )
-            if strengthen_lock(target, path, which, current, wanted, self._no_event_header) or other is not None:
+            if (
+                strengthen_object_lock(target, path, which, current, wanted, self._suppress_event_header)
+                or other is not None
+            ):
                 self.report.count_updated_tags_or_lock()
             if wanted == current or wanted == fetch_active_lock(target, bucket, copy):
                 return ""
@@ -186,7 +193,9 @@ class KeyCopier:
         bucket = self.inventory.bucket
         if (error := retry_key_operation(bucket, stores, attempt)) is not None:
             self.mark_unresolved(key)
-            self.report.add_failed(f"{bucket}/{key}", f"{error.code}: {message_prefix}{add_kms_advice(error.message)}")
+            self.report.add_failed_item(
+                f"{bucket}/{key}", f"{error.code}: {message_prefix}{add_kms_advice(error.message)}"
+            )
 
     def _store_missing_versions(
         self, difference: VersionDifference, here: Versions, copies: Mapping[str, str], stores: WorkerClients
@@ -194,7 +203,7 @@ class KeyCopier:
         """Store the missing versions, and return the outdated copies from earlier imports that were not overwritten in
         the process."""
         bucket, versioned = self.inventory.bucket, self.inventory.versioned
-        condition = self._no_event_header | ({} if versioned else _if_unchanged_header(here))
+        condition = self._suppress_event_header | ({} if versioned else _if_unchanged_header(here))
         originals = self._original_attributes_by_version(difference)
         stale = {each.version_id: each for each in difference.stale}
         # Version ids are unique within a key, and the last write becomes the newest version. So a copy at the wrong
@@ -215,8 +224,8 @@ class KeyCopier:
             if before and (before.version_id != NULL or has_original_id_and_date(version, before)):
                 # Test that the source still serves the version before deleting its copy.
                 with suppress_refused("VersionIdTaken"):
-                    self._transfer(version, original, condition, stores)
-                self._delete(replace(before, etag=""), stores)
+                    self._transfer_version(version, original, condition, stores)
+                self._delete_copied_version(replace(before, etag=""), stores)
             elif (
                 original
                 and original.version_id
@@ -227,7 +236,7 @@ class KeyCopier:
                 # object once its original changes.
                 self.record.add(bucket, version.key, [(recorded := record_id, source)])
             try:
-                copied = self._transfer(version, original, condition, stores)
+                copied = self._transfer_version(version, original, condition, stores)
             except (Refused, Corrupt):
                 self.record.remove(bucket, version.key, recorded, source)
                 raise
@@ -237,7 +246,7 @@ class KeyCopier:
                 )
             if copied.record_id != recorded:
                 self.record.add(bucket, version.key, [(copied.record_id, source)])
-            self.report.add_copied(version.size, read_twice=copied.read_twice)
+            self.report.count_copied_object(version.size, read_twice=copied.read_twice)
         return tuple(stale.values())
 
     def keeps_ids(self, difference: VersionDifference) -> bool:
@@ -267,7 +276,7 @@ class KeyCopier:
             name if keeps_id else "", created_ms, "" if OriginalAttributes("", 0, etag).invalid() else etag
         )
 
-    def _transfer(
+    def _transfer_version(
         self, version: Version, original: OriginalAttributes | None, condition: Mapping[str, str], stores: WorkerClients
     ) -> CopyResult:
         bucket, source = self.inventory.bucket, stores.source
@@ -280,7 +289,7 @@ class KeyCopier:
                     version,
                     versioned=self.inventory.versioned,
                     condition=condition,
-                    on_bytes=self.report.add_transferred,
+                    on_bytes=self.report.add_transferred_bytes,
                     original=original,
                     opaque_etags=self.opaque_etags,
                     has_acls=self.has_acls,
@@ -319,7 +328,7 @@ class KeyCopier:
                 continue
             if not is_replaced:
                 try:
-                    self._delete(version, stores)
+                    self._delete_copied_version(version, stores)
                 except Refused as error:
                     if (lock := (error.detail or {}).get("lock")) is None:
                         raise
@@ -328,18 +337,18 @@ class KeyCopier:
                         f"cluster{lock}"
                     )
                     self.mark_unresolved(key)
-                    self.report.add_failed(f"{bucket}/{key} version {version.version_id}", reason)
+                    self.report.add_failed_item(f"{bucket}/{key} version {version.version_id}", reason)
                     continue
-                self.report.add_deleted()
+                self.report.count_deleted_copy()
             self.record.remove(bucket, key, record_id, copies[record_id])
 
-    def _delete(self, copy: Version, stores: WorkerClients) -> None:
+    def _delete_copied_version(self, copy: Version, stores: WorkerClients) -> None:
         path, query = s3_path(self.inventory.bucket, copy.key), {"versionId": copy.version_id}
         condition = _if_unchanged_header((copy,)) if copy.version_id == NULL and copy.etag else {}
-        stores.target.call("DELETE", path, query=query, headers=condition | self._no_event_header).body()
+        stores.target.call("DELETE", path, query=query, headers=condition | self._suppress_event_header).body()
 
     @property
-    def _no_event_header(self) -> dict[str, str]:
+    def _suppress_event_header(self) -> dict[str, str]:
         """The header that suppresses this cluster's event notification for a change. The source has already sent that
         event."""
         return {QUIET: "true"} if self.keeps_originals else {}

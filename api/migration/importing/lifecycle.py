@@ -7,7 +7,7 @@ from api.core.operations.lifecycle.configuration import Configuration, Rule
 from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration, write_configuration
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
-from metaraft.protocol.commands.lifecycle import is_colder
+from metaraft.protocol.commands.lifecycle import is_colder_storage_class
 
 _UNSUPPORTED_ACTIONS = {
     "DelMarkerExpiration": (
@@ -78,7 +78,7 @@ def _strip_transitions(rule: xml.Node, *, keep: bool) -> list[str]:
     lines = []
     for node in (node for name in _TRANSITIONS for node in rule.all(name) if node.children):
         to = node.value("StorageClass") or ""
-        if not (keep and is_colder(to, "STANDARD")):
+        if not (keep and is_colder_storage_class(to, "STANDARD")):
             node.children = []
             lines.append(f"its transition to {to!r} is left out, because this cluster has no such storage class")
     return lines

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 
 from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client, encode_header_for_forwarding, s3_path
-from api.client.s3_writes import lock_from_headers, tagging_header, unexpired_lock
+from api.client.s3_writes import lock_from_headers, tagging_header, unexpired_object_lock
 from api.migration.importing.listing import NULL, Version, encode_tags
 from api.migration.importing.source_settings import read_acl
 from api.protocols.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
@@ -42,7 +42,7 @@ def build_copy_headers(
         headers[STORAGE_CLASS] = given[STORAGE_CLASS]
     lost, lock = (
         list(_uncopyable_features(given)),
-        lock_headers(unexpired_lock(lock_from_headers(response.headers), time.time() * 1000)),
+        lock_headers(unexpired_object_lock(lock_from_headers(response.headers), time.time() * 1000)),
     )
     if SNOWBALL in response.headers:
         lost.append(f"the header {SNOWBALL}, which would unpack the copy")
@@ -51,10 +51,10 @@ def build_copy_headers(
     elif lock:
         lost.append("retention and legal holds of objects")
     if given.get("x-amz-tagging-count", "0") != "0":
-        with _record_if_refused("tags of objects", lost):
+        with _record_feature_if_refused("tags of objects", lost):
             headers["x-amz-tagging"] = tagging_header(_fetch_tags(client, path, version_query))
     if has_acls:
-        with _record_if_refused("access control lists of objects", lost):
+        with _record_feature_if_refused("access control lists of objects", lost):
             if read_acl(client, path, version_query).grants:
                 lost.append("access control lists of objects")
     return headers, lost
@@ -71,7 +71,7 @@ def fetch_tags_if_different(
 
 
 @contextlib.contextmanager
-def _record_if_refused(what: str, lost: list[str]) -> Iterator[None]:
+def _record_feature_if_refused(what: str, lost: list[str]) -> Iterator[None]:
     """Suppress the error if the source refuses to return the feature `what`, and add the feature to `lost`. The object
     is then copied without it."""
     try:
@@ -125,4 +125,4 @@ def describe_unreadable_metadata(source: S3Client, bucket: str, version: Version
 def fetch_active_lock(client: S3Client, bucket: str, version: Version) -> Lock:
     """Return the retention and legal hold that currently protect a version. Raises the errors of the store."""
     headers = client.call_for_headers("HEAD", s3_path(bucket, version.key), query={"versionId": version.version_id})
-    return unexpired_lock(lock_from_headers(headers), time.time() * 1000)
+    return unexpired_object_lock(lock_from_headers(headers), time.time() * 1000)

@@ -55,7 +55,7 @@ class ImportRecord(LockedDatabase):
         if the file cannot be used.
         """
         name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
-        path = records_folder() / f"{name}.db" if directory is None else directory / "import.db"
+        path = import_records_folder() / f"{name}.db" if directory is None else directory / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
@@ -112,9 +112,9 @@ class ImportRecord(LockedDatabase):
         return copies
 
     def add(self, bucket: str, key: str, copies: Iterable[tuple[str, str]]) -> None:
-        self.add_all(bucket, [(key, copy, source) for copy, source in copies])
+        self.add_copies(bucket, [(key, copy, source) for copy, source in copies])
 
-    def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
+    def add_copies(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
         """Record several copies in one commit. Each entry consists of the object key, the copy's record id and the
         source's record id."""
         with self._locked_connection() as database, database:
@@ -163,6 +163,6 @@ class ImportRecord(LockedDatabase):
             self.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", bucket, key, source, upload_id)
 
 
-def records_folder() -> Path:
+def import_records_folder() -> Path:
     """Return the default folder for import records."""
     return state_folder() / "imports"

@@ -122,7 +122,7 @@ class Report:
         self.hides_versions = self.is_partial = False
 
     @contextlib.contextmanager
-    def restore_on_failure(self) -> Iterator[None]:
+    def restore_results_if_pass_fails(self) -> Iterator[None]:
         """Restore the results of the previous import pass if the pass inside the `with` block does not finish."""
         before = {name: getattr(self, name) for name in _PER_PASS_ATTRIBUTES}
         try:
@@ -131,12 +131,12 @@ class Report:
             vars(self).update(before)
             raise
 
-    def add_transferred(self, size: int) -> None:
+    def add_transferred_bytes(self, size: int) -> None:
         """Add the size of a sent piece of an object to the transferred bytes."""
         with self._lock:
             self.transferred_bytes += size
 
-    def add_copied(self, size: int, *, read_twice: bool) -> None:
+    def count_copied_object(self, size: int, *, read_twice: bool) -> None:
         """Count a copied object. `read_twice` means that the copy was verified only by reading the source again."""
         with self._lock:
             self.copied += 1
@@ -153,7 +153,7 @@ class Report:
         with self._lock:
             self.unequal += 1
 
-    def add_deleted(self) -> None:
+    def count_deleted_copy(self) -> None:
         """Count a copy that was deleted because the source no longer has it."""
         with self._lock:
             self.deleted += 1
@@ -163,7 +163,7 @@ class Report:
         with self._lock:
             self.outdated += 1
 
-    def add_failed(self, name: str, reason: str) -> None:
+    def add_failed_item(self, name: str, reason: str) -> None:
         """Report an object or bucket that could not be copied."""
         with self._lock:
             self.failed.add(name, reason)
@@ -187,7 +187,7 @@ class Report:
         """Whether all objects were copied."""
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
 
-    def summarize_state(self, *, kept_buckets: int) -> str:
+    def summarize_comparison_with_source(self, *, kept_buckets: int) -> str:
         """Return a phrase that summarizes how this cluster compares with the source after a pass.
 
         The phrase says "equal" only if no difference is known. `kept_buckets` counts the buckets that the source has
@@ -219,7 +219,7 @@ class SourceTotals:
     bytes: int = 0
     is_known: bool = False
 
-    def count_source(self, client: S3Client, buckets: Sequence[str]) -> None:
+    def count_source_objects(self, client: S3Client, buckets: Sequence[str]) -> None:
         """Count the objects and bytes in the buckets. An error silently stops the counting, because the import itself
         reports that error."""
         with contextlib.suppress(TrilithError, OSError), client:

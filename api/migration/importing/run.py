@@ -208,7 +208,7 @@ def _get_source_totals(source: SourceStore, names: Sequence[str], plan: Plan | N
         objects = plan.objects + sum(each.equal + each.altered for each in plan.buckets)
         return SourceTotals(objects, plan.bytes + sum(each.equal_bytes for each in plan.buckets), is_known=True)
     total = SourceTotals()
-    threading.Thread(target=total.count_source, args=(source.connect(), names), daemon=True).start()
+    threading.Thread(target=total.count_source_objects, args=(source.connect(), names), daemon=True).start()
     return total
 
 
@@ -265,7 +265,7 @@ def _plan_bucket(source: S3Client, name: str, cluster: tuple[S3Client, ImportRec
             plan.differences = found.differences
         else:
             settings = SettingsCopier(source, *cluster)
-            plan.not_supported += settings.describe_uncopyable(name)
+            plan.not_supported += settings.describe_uncopyable_settings(name)
             plan.differences = [*settings.differences]
     except TrilithError as error:
         if is_fatal_for_import(error):

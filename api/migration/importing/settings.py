@@ -21,7 +21,7 @@ from api.client.http import decode, http_status_of
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client, guess_root_element, s3_path, server_reason_of
 from api.core.access.policies.document import parse as parse_policy
-from api.core.access.policies.minio import strip_dialect
+from api.core.access.policies.minio import strip_dialect_element
 from api.core.access.policies.public_access import is_public
 from api.migration.importing import behaviour, lifecycle
 from api.migration.importing.inventory_configurations import copy_inventories
@@ -107,14 +107,16 @@ class SettingsCopier:
         self.differences |= dict.fromkeys(found.differences)
         return found
 
-    def describe_uncopyable(self, bucket: str) -> Iterator[str]:
+    def describe_uncopyable_settings(self, bucket: str) -> Iterator[str]:
         """Yield a report line for each setting of the source bucket that an import cannot copy."""
         return describe_unsupported_settings(bucket, self._read_source_settings(bucket))
 
     def choose_versioning(self, bucket: str, source: Versioning, current: Versioning) -> Versioning:
         """Return the versioning state that the bucket must have after it is imported. That is the source's state,
         unless somebody has set a different state in this cluster."""
-        if not source or (current not in ("", source) and not self._is_replaceable(bucket, "versioning", current)):
+        if not source or (
+            current not in ("", source) and not self._may_overwrite_setting(bucket, "versioning", current)
+        ):
             return current
         return source
 
@@ -125,7 +127,7 @@ class SettingsCopier:
         if is_copy:
             self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
 
-    def enable_lock(self, bucket: str) -> bool:
+    def enable_object_lock(self, bucket: str) -> bool:
         """Enable object lock if the source bucket has it, and return whether both buckets now have object lock.
 
         `copy` sets the default retention only after the objects are copied, so that it does not apply to them. `copy`
@@ -176,7 +178,7 @@ class SettingsCopier:
             yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
         yield from _describe_omitted_parts(bucket, found)
 
-    def finish_pass(self) -> Iterator[str]:
+    def copy_inventory_configurations(self) -> Iterator[str]:
         """Copy the inventory configurations that `copy` has collected. They are copied last, because they refer to
         other buckets, which must exist first."""
         for bucket in [*self._inventories]:
@@ -192,9 +194,9 @@ class SettingsCopier:
             with self._target.rest_client() as client:
                 quotas = decode(client.call("GET", path), QuotaList).quotas
                 current = "".join(str(quota.bytes_max or "") for quota in quotas if quota.kind == "bucket")
-                if self._is_up_to_date(bucket, "quota", wanted, current):
+                if self._is_setting_up_to_date(bucket, "quota", wanted, current):
                     return ""
-                if not self._is_replaceable(bucket, "quota", current):
+                if not self._may_overwrite_setting(bucket, "quota", current):
                     return _NOT_OVERWRITTEN_MESSAGE
                 body = json.dumps({"bytes_max": bytes_max or None}).encode()
                 client.send_json("PUT", path, body).body()
@@ -213,18 +215,18 @@ class SettingsCopier:
                 raise
             return b""
 
-    def _current_value(self, bucket: str, name: str) -> str:
+    def _current_setting_value(self, bucket: str, name: str) -> str:
         return normalize_setting(name, self._fetch_target_document(bucket, name))
 
-    def _is_replaceable(self, bucket: str, name: str, current: str) -> bool:
+    def _may_overwrite_setting(self, bucket: str, name: str, current: str) -> bool:
         copied = self._record.get_setting(bucket, name)
         if copied is not None:
             return current == copied.copy
-        return current == self._default_value(bucket, name) or (
+        return current == self._default_setting_value(bucket, name) or (
             name == LOCK and current == normalize_setting(LOCK, _LOCK_WITHOUT_DEFAULT_RETENTION)
         )
 
-    def _default_value(self, bucket: str, name: str) -> str:
+    def _default_setting_value(self, bucket: str, name: str) -> str:
         """Return the value that a setting has in a new bucket of this cluster."""
         if name in DEFAULTS_WITH_ACLS:
             with contextlib.suppress(Refused):
@@ -237,7 +239,7 @@ class SettingsCopier:
                     return DEFAULTS_WITH_ACLS[name]
         return SETTINGS[name].default if name in SETTINGS else ""
 
-    def _is_up_to_date(self, bucket: str, name: str, wanted: str, current_value: str) -> bool:
+    def _is_setting_up_to_date(self, bucket: str, name: str, wanted: str, current_value: str) -> bool:
         """Return whether a setting is already up to date. A value that no import has set is not recorded as imported,
         even if it equals the source's value."""
         copied, entry = self._record.get_setting(bucket, name), CopiedSetting(wanted, current_value)
@@ -253,10 +255,10 @@ class SettingsCopier:
             return "not supported by this cluster"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
             return refused[1]
-        wanted, current = normalize_setting(name, document), self._current_value(bucket, name)
-        if self._is_up_to_date(bucket, name, wanted, current):
+        wanted, current = normalize_setting(name, document), self._current_setting_value(bucket, name)
+        if self._is_setting_up_to_date(bucket, name, wanted, current):
             return ""
-        if not self._is_replaceable(bucket, name, current):
+        if not self._may_overwrite_setting(bucket, name, current):
             return _NOT_OVERWRITTEN_MESSAGE
         if _can_make_objects_public(bucket, name, document, current) and (key := find_non_imported_key()) is not None:
             return _public_exposure_warning(key)
@@ -285,14 +287,14 @@ class SettingsCopier:
             return self._refused[bucket, name][1]
         # Record the wanted value first, because a policy may deny reading the setting back.
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))
-        self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_value(bucket, name)))
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_setting_value(bucket, name)))
         return ""
 
     def _describe_leftover_setting(self, bucket: str, name: str) -> str:
         """Return a report line if an imported setting remains in this cluster although the source has removed it.
         Otherwise return an empty string."""
         copied = self._record.get_setting(bucket, name)
-        stays = copied is not None and copied.source and copied.copy == self._current_value(bucket, name)
+        stays = copied is not None and copied.source and copied.copy == self._current_setting_value(bucket, name)
         return "the source has removed this setting, but it remains in this cluster" if stays else ""
 
     def _remove_copied_setting(self, bucket: str, name: str) -> str:
@@ -344,13 +346,13 @@ class SettingsCopier:
                 if GROUP_URI_PREFIX in current
                 else ""
             )
-        if self._is_up_to_date(bucket, "acl", wanted, current):
+        if self._is_setting_up_to_date(bucket, "acl", wanted, current):
             return ""
-        if not self._is_replaceable(bucket, "acl", current):
+        if not self._may_overwrite_setting(bucket, "acl", current):
             return _NOT_OVERWRITTEN_MESSAGE
         if (key := find_non_imported_key()) is not None:
             return _public_exposure_warning(key)
-        if why := self._allow_acls(bucket, source_block):
+        if why := self._allow_public_acls(bucket, source_block):
             return why
         headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
         for uri, permission in grants:
@@ -360,14 +362,17 @@ class SettingsCopier:
         self._record.set_setting(bucket, "acl", CopiedSetting(wanted, wanted))
         return ""
 
-    def _allow_acls(self, bucket: str, source_block: str) -> str:
+    def _allow_public_acls(self, bucket: str, source_block: str) -> str:
         """Change the public access block and the object ownership so that they allow a public ACL. In a new bucket,
         both settings prevent it. Return why they could not be changed, or an empty string."""
-        block, ownership = self._current_value(bucket, PUBLIC_ACCESS_BLOCK), self._current_value(bucket, OWNERSHIP)
+        block, ownership = (
+            self._current_setting_value(bucket, PUBLIC_ACCESS_BLOCK),
+            self._current_setting_value(bucket, OWNERSHIP),
+        )
         is_blocked, is_enforced = block not in ("", source_block), ownership == SETTINGS[OWNERSHIP].default
-        if is_blocked and (source_block or not self._is_replaceable(bucket, PUBLIC_ACCESS_BLOCK, block)):
+        if is_blocked and (source_block or not self._may_overwrite_setting(bucket, PUBLIC_ACCESS_BLOCK, block)):
             return "this cluster blocks public access to the bucket"
-        if is_enforced and not self._is_replaceable(bucket, OWNERSHIP, ownership):
+        if is_enforced and not self._may_overwrite_setting(bucket, OWNERSHIP, ownership):
             return "the bucket's object ownership setting in this cluster disables ACLs"
         if is_blocked:
             self._target.call("DELETE", s3_path(bucket), query={PUBLIC_ACCESS_BLOCK: ""}).body()
@@ -433,7 +438,7 @@ def normalize_setting(name: str, document: bytes) -> str:
     """
     try:
         if name == "policy":
-            return json.dumps(json.loads(strip_dialect(document.decode())), sort_keys=True)
+            return json.dumps(json.loads(strip_dialect_element(document.decode())), sort_keys=True)
         root = xml.parse(document, guess_root_element(document))
     except (Refused, ValueError, RecursionError):
         return document.decode(errors="replace")

@@ -13,7 +13,7 @@ from api.client.http import Response, http_status_of
 from api.client.s3 import S3Client
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused, TrilithError
-from cluster.outside_proxy import environment_proxy_for
+from cluster.outside_proxy import environment_proxy_for_url
 
 THROTTLED_ATTEMPTS = 30
 """The number of attempts for a request that the source throttles. Without Retry-After, these attempts last more than
@@ -54,7 +54,7 @@ class SourceClient(S3Client):
         super().__init__(access, region=region)
         self._default_location = self._location = BucketEndpoint(access.endpoint, region)
         self._bucket_endpoints = {} if places is None else places
-        self._proxy = environment_proxy_for(access.endpoint)
+        self._proxy = environment_proxy_for_url(access.endpoint)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request to the endpoint of its bucket, following redirects. Errors are tagged with the store that
@@ -87,7 +87,7 @@ class SourceClient(S3Client):
             self._location, self._region, self._proxy = (
                 location,
                 location.region,
-                environment_proxy_for(location.endpoint),
+                environment_proxy_for_url(location.endpoint),
             )
 
     def _redirect_location(self, bucket: str, detail: Mapping[str, str]) -> BucketEndpoint:

@@ -132,7 +132,7 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     """Read all settings of a bucket. Raises Unavailable only if the source does not respond."""
     found = SourceSettings()
     for name, setting in SETTINGS.items():
-        with _record_if_unreadable(setting.title, found.unreadable):
+        with _record_setting_if_unreadable(setting.title, found.unreadable):
             document = client.call("GET", s3_path(bucket), query={name: ""}).body()
             if name in _SETTING_FILTERS and has_setting_value(document):
                 document, left_out = _SETTING_FILTERS[name](document)
@@ -143,11 +143,11 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
             if has_setting_value(document):
                 found.documents[name] = document
     if "cors" not in found.documents:
-        with _record_if_unreadable(SETTINGS["cors"].title, found.unreadable):
+        with _record_setting_if_unreadable(SETTINGS["cors"].title, found.unreadable):
             found.is_open = allows_every_origin(client, bucket)
     with contextlib.suppress(TrilithError):  # the bucket's listing step reports an unreadable versioning state
         found.left_out += _describe_versioning_exclusions(client.get_xml(s3_path(bucket), {"versioning": ""}))
-    with _record_if_unreadable("its access control list", found.unreadable):
+    with _record_setting_if_unreadable("its access control list", found.unreadable):
         found.acl = read_acl(client, s3_path(bucket), {})
     with contextlib.suppress(TrilithError):
         if HAS_HISTORY_HEADER in client.call_for_headers("HEAD", s3_path(bucket)):
@@ -155,7 +155,7 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
                 "its snapshots and its history cannot be copied; to keep a snapshot, "
                 "clone it into a bucket at the source"
             )
-    with _record_if_unreadable("the quota", found.unreadable):
+    with _record_setting_if_unreadable("the quota", found.unreadable):
         found.quota_bytes = read_quota(client, bucket)
     return found
 
@@ -217,16 +217,16 @@ def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
 def has_object_acls(client: S3Client, bucket: str) -> bool:
     """Return whether the objects in a bucket can have effective ACLs. MinIO and Garage have no object ACLs, and are
     recognized because they report no bucket owner."""
-    with _record_if_unreadable("", {}):
+    with _record_setting_if_unreadable("", {}):
         if b"BucketOwnerEnforced" in client.call("GET", s3_path(bucket), query={OWNERSHIP: ""}).body():
             return False
-    with _record_if_unreadable("", {}):
+    with _record_setting_if_unreadable("", {}):
         return bool(read_acl(client, s3_path(bucket), {}).owner)
     return False
 
 
 @contextlib.contextmanager
-def _record_if_unreadable(title: str, unreadable: dict[str, str]) -> Iterator[None]:
+def _record_setting_if_unreadable(title: str, unreadable: dict[str, str]) -> Iterator[None]:
     """Catch an error response and add its code to `unreadable`, unless the response only means that the setting does
     not exist."""
     try:
@@ -245,9 +245,11 @@ def has_setting_value(document: bytes) -> bool:
         root = xml.parse(document, guess_root_element(document))
     except Refused:
         return bool(document.strip())  # not XML, such as a JSON bucket policy
-    return root.name != "ListBucketResult" and _has_value(root)
+    return root.name != "ListBucketResult" and _element_has_value(root)
 
 
-def _has_value(node: xml.Node) -> bool:
+def _element_has_value(node: xml.Node) -> bool:
     is_flag = node.name == "EventBridgeConfiguration"  # the only element that has an effect when it is empty
-    return node.name != "IsTruncated" and (is_flag or bool(node.text.strip()) or any(map(_has_value, node.children)))
+    return node.name != "IsTruncated" and (
+        is_flag or bool(node.text.strip()) or any(map(_element_has_value, node.children))
+    )

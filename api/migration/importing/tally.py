@@ -28,7 +28,7 @@ class PerKeyCountStore(TemporaryDatabase):
         """Store the version counts of a key, and its versions at the source."""
         self.execute("INSERT OR REPLACE INTO counts VALUES (?, ?, ?, ?)", bucket, key, _encode(count), _encode(source))
 
-    def pop_counts(self, bucket: str, keys: Iterable[str] | None) -> ObjectCounts:
+    def pop_version_counts(self, bucket: str, keys: Iterable[str] | None) -> ObjectCounts:
         """Remove the counts of the given keys, and return their sum. If `keys` is None, remove all counts of the bucket
         and return zero counts."""
         total = ObjectCounts()
@@ -40,7 +40,7 @@ class PerKeyCountStore(TemporaryDatabase):
             self.execute("DELETE FROM counts WHERE bucket = ? AND key = ?", bucket, key)
         return total
 
-    def mark_unresolved(self, bucket: str, key: str) -> None:
+    def mark_key_for_next_pass(self, bucket: str, key: str) -> None:
         """Mark a key so that the next import pass compares it again."""
         self.execute("INSERT OR IGNORE INTO unsettled VALUES (?, ?)", bucket, key)
 
@@ -53,7 +53,7 @@ class PerKeyCountStore(TemporaryDatabase):
             "INSERT OR IGNORE INTO unsettled SELECT bucket, key FROM counts WHERE bucket = ? AND key > ? AND key < ?"
         )
         for key in changed:
-            self.mark_unresolved(bucket, key)
+            self.mark_key_for_next_pass(bucket, key)
             self.execute(below, bucket, f"{key}/", f"{key}0")  # some MinIO releases delete `a/b` together with `a`
         rows = self.execute("SELECT key FROM unsettled WHERE bucket = ? ORDER BY key LIMIT ?", bucket, keys_max + 1)
         self.execute("DELETE FROM unsettled WHERE bucket = ?", bucket)

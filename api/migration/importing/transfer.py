@@ -49,7 +49,7 @@ from api.migration.importing.listing import NULL, Version, head_version
 from api.migration.importing.metadata import ENCRYPTION, build_copy_headers
 from api.migration.importing.record import ImportRecord
 from api.protocols.s3.formats.locks import HOLD, MODE, lock_headers
-from api.protocols.s3.formats.originals import QUIET, original_header
+from api.protocols.s3.formats.originals import QUIET, original_attributes_header
 from api.runtime.http.storage_classes import STORAGE_CLASS
 from cluster.errors import Corrupt, Refused, suppress_refused
 from cluster.limits import MIB
@@ -156,7 +156,10 @@ class Transfer:
         self._path = s3_path(self.bucket, self.version.key)
         self._version_query = {"versionId": self.version.version_id} if self.versioned else {}
         self._drops_encryption = self._drops_storage_class = self._drops_checksum = False
-        self._commit_headers = {**self.condition, **(original_header(self.original) if self.original else {})}
+        self._commit_headers = {
+            **self.condition,
+            **(original_attributes_header(self.original) if self.original else {}),
+        }
         self._checksum: SourceChecksum | None = None
         self._has_checksum = self._has_expired_retention = False
 
@@ -205,7 +208,7 @@ class Transfer:
             return self._copy_multipart()
         return self._copy_single_part()
 
-    def _get_from_source(self, part: _Part | None = None) -> Response:
+    def _get_version_from_source(self, part: _Part | None = None) -> Response:
         query, headers = ({}, CHECKSUM_MODE_HEADER) if part is None else (part.query, part.headers)
         etag = self.version.etag
         # Send If-Match only where it is reliable. SeaweedFS compares it with the current version, even if the request
@@ -229,18 +232,18 @@ class Transfer:
     # ---- single-part objects
 
     def _copy_single_part(self) -> CopyResult:
-        first, etag = self._get_from_source(), self.version.etag
+        first, etag = self._get_version_from_source(), self.version.etag
         self._read_checksum(first.headers, in_parts=False)
         is_md5 = bool(_MD5.fullmatch(etag)) and "kms" not in first.headers.get(ENCRYPTION, "") and not self.opaque_etags
         is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED_HEADER) == "true"
         expected = etag
         if not is_md5:
             expected = _md5_of_body(first)
-            first = self._get_from_source()
+            first = self._get_version_from_source()
         headers, lost = self._build_copy_headers(first)
         headers |= self._commit_headers | (self._checksum.header if self._checksum else {})
         try:
-            response = self._put_body({}, headers, first, self._get_from_source, expected)
+            response = self._put_body({}, headers, first, self._get_version_from_source, expected)
         except Refused as error:
             if error.code != "BadDigest":
                 raise
@@ -296,7 +299,7 @@ class Transfer:
             response, self.stores.extra, self._path, self._version_query, has_acls=self.has_acls, has_lock=self.has_lock
         )
         if self.original is not None:
-            headers |= original_header(self.original)
+            headers |= original_attributes_header(self.original)
             if self.has_lock:  # an imported version may be written with an expired retention
                 hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
                 retention = lock_from_headers(response.headers).retention
@@ -361,17 +364,17 @@ class Transfer:
         ranges = self._split_into_ranges()
         # A single-part object that is too large for one PUT to this cluster.
         if not _MULTIPART_ETAG.fullmatch(self.version.etag):
-            return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, [_ENTIRE_OBJECT])
+            return self._upload_parts(ranges, self._get_version_from_source(ranges[0]), in_ranges, [_ENTIRE_OBJECT])
         with suppress_refused(*_NO_SUCH_PART):
-            first = self._get_from_source(_part_by_number(1))
+            first = self._get_version_from_source(_part_by_number(1))
             if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
                 numbered = [_part_by_number(number) for number in range(1, count + 1)]
                 with contextlib.suppress(_PartTooSmall):
                     return self._upload_parts(numbered, first, source, numbered)
                 self._abort_upload(source)
-                return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, numbered)
+                return self._upload_parts(ranges, self._get_version_from_source(ranges[0]), in_ranges, numbered)
         self._abort_upload(source)
-        return self._upload_parts(ranges, self._get_from_source(ranges[0]), in_ranges, ranges)
+        return self._upload_parts(ranges, self._get_version_from_source(ranges[0]), in_ranges, ranges)
 
     def _upload_parts(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> CopyResult:
         """Copy the object with a multipart upload of `parts`, and verify the result.
@@ -380,16 +383,18 @@ class Transfer:
         `source`. `originals` are the object's parts at the source, as far as they are known.
         """
         headers, lost = self._build_copy_headers(first)
-        upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
+        upload, stored = self._resume_or_start_upload(
+            headers | (self._checksum.upload_headers if self._checksum else {}), source
+        )
         if 1 in stored:
             self.stores.source.close()  # discard the unread response for part 1, which is already stored
         etags, md5s, hides_md5 = [], [], self._uses_sse_kms(headers)
         for number, part in enumerate(parts, 1):
             if number in stored:
                 etags.append(stored[number])
-                md5s.append(_md5_of_body(self._get_from_source(part)) if hides_md5 else stored[number])
+                md5s.append(_md5_of_body(self._get_version_from_source(part)) if hides_md5 else stored[number])
                 continue
-            opened = first if number == 1 else self._get_from_source(part)
+            opened = first if number == 1 else self._get_version_from_source(part)
             if (
                 self.original is None
                 and part.query
@@ -397,11 +402,11 @@ class Transfer:
                 and 0 <= _content_length(opened) < PART_BYTES_MIN
             ):
                 raise _PartTooSmall
-            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get_from_source, part)
+            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get_version_from_source, part)
             md5 = _md5_of_body(opened) if hides_md5 else None
             etags.append(_etag(self._put_body(query, {}, again() if md5 else opened, again, md5)))
             md5s.append(md5 or etags[-1])
-        etag, is_md5 = etag_of_parts(etags), self._is_etag_computed_from(originals, first)
+        etag, is_md5 = etag_of_parts(etags), self._is_etag_computed_from_parts(originals, first)
         is_equal = etag_of_parts(md5s) == self.version.etag
         if not is_equal and not (hides_md5 and VERIFIED_HEADER in first.headers):
             try:
@@ -436,7 +441,7 @@ class Transfer:
             record_id = record_id if copy is None or copy.etag != etag else copy_record_id(copy.version_id, etag)
         return CopyResult(record_id, lost, read_twice=not is_verified and self._checksum is None)
 
-    def _is_etag_computed_from(self, parts: list[_Part], first: Response) -> bool:
+    def _is_etag_computed_from_parts(self, parts: list[_Part], first: Response) -> bool:
         """Return whether the source's ETag was computed from the MD5s of exactly these parts. Compression does not
         matter, because MinIO computes the ETag before it compresses."""
         if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED_HEADER in first.headers:
@@ -457,7 +462,7 @@ class Transfer:
             _Part({}, {"Range": f"bytes={start}-{min(start + step, size) - 1}"} if size else {}) for start in starts
         ]
 
-    def _open_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
+    def _resume_or_start_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
         """Resume this version's interrupted upload, or start a new upload. Return the upload id and the ETags of the
         parts that are already stored."""
         target, key = self.stores.target, self.version.key
@@ -486,14 +491,14 @@ class Transfer:
         def pieces() -> Iterator[bytes]:
             for part in originals:
                 found = hashlib.md5(usedforsecurity=False)
-                for piece in self._get_from_source(part).iter_pieces():
+                for piece in self._get_version_from_source(part).iter_pieces():
                     found.update(piece)
                     yield piece
                 of_originals.append(found.hexdigest())
 
         reading = _BodyReader(pieces(), lambda _: None)
         for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
-            if reading.md5_of_next(size) != etag:
+            if reading.md5_of_next_bytes(size) != etag:
                 raise self._mismatch_error(f"the source returned different content for part {number} on a second read")
         if reading.read(1) or (is_md5 and self.version.etag not in (etag_of_parts(of_originals), *of_originals)):
             raise self._mismatch_error(f"its parts do not match its ETag {self.version.etag}")
@@ -547,7 +552,7 @@ class _BodyReader:
         self._on_bytes(len(piece))
         return piece
 
-    def md5_of_next(self, size: int) -> str:
+    def md5_of_next_bytes(self, size: int) -> str:
         """Read up to `size` bytes, and return the MD5 of just these bytes."""
         found = hashlib.md5(usedforsecurity=False)
         while size and (piece := self.read(size)):

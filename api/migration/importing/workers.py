@@ -38,7 +38,7 @@ class Workers:
         self._raise_job_error()
         self._jobs.put(job)
 
-    def submit_large(self, job: Job) -> None:
+    def submit_large_job(self, job: Job) -> None:
         """Queue a job that needs large buffers in this process and in the cluster. Only a limited number of such jobs
         run concurrently."""
 

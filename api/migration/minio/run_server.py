@@ -29,8 +29,8 @@ from api.migration.minio.server.folders import (
     any_folder_has_cluster,
     cluster_folders,
     expand_folder_arguments,
-    find_unmanaged_subfolders,
-    needs_takeover,
+    find_subfolders_not_made_by_cluster,
+    needs_minio_takeover,
     switch_to_folder_owner,
 )
 from api.migration.minio.server.steps import (
@@ -40,7 +40,11 @@ from api.migration.minio.server.steps import (
     make_buckets,
     store_notification_targets,
 )
-from api.operator.minio.config.guards import check_parity, refuse_unsupported_protections, requested_parity
+from api.operator.minio.config.guards import (
+    check_redundancy_meets_parity,
+    refuse_unsupported_protections,
+    requested_parity,
+)
 from api.operator.minio.config.settings import SECURITY_SETTINGS, settings_from_variables
 from api.operator.minio.config.stored import export_startup_variables, read_stored_variables
 from api.operator.minio.config.targets import targets_from_variables
@@ -53,10 +57,10 @@ from cluster.installed import reexec_process
 from cluster.local.create import DRAFT_NAME
 from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.public import KEY_PASSWORD_VARIABLE
-from cluster.local.server_layout import change_layout, default_scheme_for, infer_layout
+from cluster.local.server_layout import change_layout, default_redundancy_for_drives, infer_server_layout
 from cluster.local.settings import change_settings, setting_value
 from cluster.local.takeover import enclosing_minio_folder, find_hidden_clusters, refuse_minio_data
-from cluster.ports import StartupListenSocket, is_loopback, parse_listen
+from cluster.ports import StartupListenSocket, is_loopback, parse_listen_address
 
 _DEFAULT_CONFIG = Config(format=1, cluster_id="")
 _BITNAMI_DIR = Path("/bitnami/minio")
@@ -75,21 +79,27 @@ def run_server(arguments: ServerArguments) -> None:
     os.environ.update(variables.others)
     yaml = _load_server_file(arguments.file, variables)
     given = expand_folder_arguments(yaml.folders or _folder_arguments(arguments.words, variables))
-    spec = _make_spec_with_addresses(
+    spec = _host_spec_with_addresses(
         variables, yaml.address or arguments.address, yaml.console_address or arguments.console_address
     )
-    key, values = settings.given_root_key(variables) or _root_key_from_file(yaml), settings_from_variables(variables)
+    key, values = (
+        settings.root_key_from_environment(variables) or _root_key_from_file(yaml),
+        settings_from_variables(variables),
+    )
     certs_dir = Path(yaml.certs_dir) if yaml.certs_dir else arguments.certs_dir
     certs_dir = certs_dir or (Path(arguments.config_dir, "certs") if arguments.config_dir else None)
     buckets, certificate = default_buckets(variables), _find_tls_files(certs_dir, variables)
     values |= settings.ca_folder_setting(Path(certificate[0]).parent if certificate else certs_dir)
     steps, parity, paths = _build_startup_steps(variables), requested_parity(variables), cluster_folders(given)
     spec = replace(spec, folders=tuple(paths), copies=arguments.copies, apis=arguments.apis)
-    for_takeover = _resolve_secret_variables(variables, key) if needs_takeover(given, paths) else None
+    for_takeover = _resolve_secret_variables(variables, key) if needs_minio_takeover(given, paths) else None
     refuse_unsupported_protections(variables)
     switch_to_folder_owner(paths)
     create = partial(
-        _create_cluster, spec, key or settings.WELL_KNOWN_KEY, **_initial_coding_fields(parity, len(paths), spec.copies)
+        _create_cluster,
+        spec,
+        key or settings.WELL_KNOWN_KEY,
+        **_initial_erasure_coding_setting(parity, len(paths), spec.copies),
     )
     if for_takeover is not None:
         _take_over_minio_data(spec, given, for_takeover, certificate, create)
@@ -99,17 +109,17 @@ def run_server(arguments: ServerArguments) -> None:
         open_folders(spec, create) as folders,
     ):
         config = load(folders.base / FILE_NAME)
-        check_parity(min(parity, folders.drive_count // 2), config.copies, config.coded)
+        check_redundancy_meets_parity(min(parity, folders.drive_count // 2), config.copies, config.coded)
         _store_initial_drive_layout(config, folders, spec.copies)
         config = _apply_settings_from_environment(config, variables, values)
         for line in settings.apply_root_key(config, key) if key else ():
             print_message(line)
-        config = settings.store_certificate(config, certificate)
+        config = settings.store_certificate_paths(config, certificate)
         working = [one.path for one in folders.used_folders if not one.problem]
         if len(working) == len(paths) >= 3 and not is_reachable_by_other_hosts(config):
             config = _move_members_to_distinct_folders(config, working)
         folders.refresh(trusts_base=True)
-        empty, others = find_unmanaged_subfolders(config, working)
+        empty, others = find_subfolders_not_made_by_cluster(config, working)
         for hidden in (
             found for one in working if config.takeover for found in find_hidden_clusters(enclosing_minio_folder(one))
         ):
@@ -119,7 +129,7 @@ def run_server(arguments: ServerArguments) -> None:
             )
         others = [one for one in others if certs_dir is None or one != certs_dir.resolve()]
         _print_startup_warnings(
-            config, others, grows=folders.needs_reshape and folders.layout.has_automatic_scheme(config)
+            config, others, grows=folders.needs_layout_change and folders.layout.has_automatic_redundancy(config)
         )
         steps[:0] = check_root_key_is_unique, partial(make_buckets, buckets, empty)
         export_startup_variables(variables)
@@ -189,17 +199,17 @@ def _build_startup_steps(variables: MinioVariables) -> list[StartupStep]:
     return steps
 
 
-def _initial_coding_fields(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
+def _initial_erasure_coding_setting(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
     """Return the erasure coding setting for a new cluster. The result is empty if there are too few folders, or if the
     user has requested a number of copies."""
-    default = default_scheme_for(folders, parity)
+    default = default_redundancy_for_drives(folders, parity)
     return {"coded": default} if "+" in default and not copies else {}
 
 
 def _store_initial_drive_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
     """Store the server's drive layout if none is stored yet, and record that the user has chosen `copies`
     explicitly."""
-    layout = folders.layout if folders.layout.drives else infer_layout(config, folders.drive_count)
+    layout = folders.layout if folders.layout.drives else infer_server_layout(config, folders.drive_count)
     if (layout := replace(layout, automatic=()) if copies == config.copies else layout) != folders.layout:
         with suppress(OSError):  # a server must also start on a full drive
             change_layout(config, lambda _: layout)
@@ -210,7 +220,7 @@ def _resolve_secret_variables(variables: MinioVariables, key: Credentials | None
     has root's permissions."""
     root = key or settings.WELL_KNOWN_KEY
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
-    return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.get_secret("KMS_SECRET_KEY")})
+    return variables.variables_with_plain_secrets(secrets | {"KMS_SECRET_KEY": variables.get_secret("KMS_SECRET_KEY")})
 
 
 def _take_over_minio_data(
@@ -247,12 +257,12 @@ def _default_folder() -> str:
     return str(_BITNAMI_DIR / "data" if _BITNAMI_DIR.is_dir() else cluster_directory(None))
 
 
-def _make_spec_with_addresses(variables: MinioVariables, address: str | None, console: str | None) -> HostSpec:
+def _host_spec_with_addresses(variables: MinioVariables, address: str | None, console: str | None) -> HostSpec:
     """Return a `HostSpec` with the addresses of the object port and the operator port, but no folders yet. Raises
     Refused (BadAddress) if an address is invalid."""
 
     def parse(text: str) -> tuple[str, int]:
-        return parse_listen(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
+        return parse_listen_address(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
 
     host, port = parse(address or variables.get_text("ADDRESS", "API_PORT_NUMBER") or ":9000")
     console = (
@@ -296,10 +306,10 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
 
 
 def _move_members_to_distinct_folders(config: Config, folders: Sequence[Path]) -> Config:
-    from api.host.member_dirs import separate_members  # imported late: a single folder never needs it
+    from api.host.member_dirs import move_members_to_separate_folders  # imported late: a single folder never needs it
 
     try:
-        return separate_members(config, folders)
+        return move_members_to_separate_folders(config, folders)
     except (Refused, OSError) as error:
         print_message(
             "warning: two metadata members share a folder and could not be separated, "
@@ -314,15 +324,15 @@ def _apply_settings_from_environment(config: Config, variables: MinioVariables, 
     A variable may extend or override a setting made with `mc admin config`. The other settings made that way are
     unchanged. Raises Refused (BadConfig) if a variable is invalid or cannot be applied.
     """
-    unused, stored = variables.unused, {}
+    unused, stored = variables.unused_variable_names, {}
     if keys := read_stored_variables(config):
         with suppress_refused("BadConfig"):
             stored = settings_from_variables(MinioVariables(keys))
         both = dict.fromkeys(stored) | settings_from_variables(
-            together := MinioVariables(variables.with_secrets({}), keys)
+            together := MinioVariables(variables.variables_with_plain_secrets({}), keys)
         )
         values = values | {name: value for name, value in both.items() if name in values or value != stored.get(name)}
-        unused = [name for name in unused if name in together.unused]
+        unused = [name for name in unused if name in together.unused_variable_names]
     if unused:
         print_message(f"these variables are not used: {', '.join(unused)}")
     if not is_reachable_by_other_hosts(config):

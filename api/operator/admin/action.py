@@ -85,7 +85,7 @@ class ActionObserver:
     def notice(self, text: str) -> None:
         """Receive a progress message or a piece of advice."""
 
-    def warn(self, plan: Plan) -> None:
+    def warn_about_plan(self, plan: Plan) -> None:
         """Receive a plan, with its warnings and its risk, before the plan is applied."""
 
     def confirm(self) -> None:

@@ -42,7 +42,7 @@ async def send_alerts(
         file = BestEffortJsonFile(config, "alerts.json", dict[str, SentAlert])
         announcer = _AlertSender(config, nodes, ledger := AlertLedger(nodes.me.name, await file.read() or {}))
         while True:
-            await announcer.process_status(await read())
+            await announcer.send_alerts_for_status(await read())
             await file.write(ledger.own.entries)
             with trio.move_on_after(POLL_INTERVAL_S if ledger.own.sees else IDLE_POLL_INTERVAL_S):
                 await sleep_while_idle(POLL_INTERVAL_S)
@@ -67,12 +67,12 @@ class _AlertSender:
         self._ledger = ledger
         self._worker = nodes.workers.add("alerts")
 
-    async def process_status(self, facts: StatusFacts) -> None:
+    async def send_alerts_for_status(self, facts: StatusFacts) -> None:
         reported = await read_workers(self._nodes)
-        for previous in filter(None, map(_decode_published, reported.previous_alerts)):
-            self._ledger.merge(previous.entries)
-        others = {name: one for name, encoded in reported.alerts.items() if (one := _decode_published(encoded))}
-        news = self._ledger.decide_alerts(facts, others, trio.current_time())
+        for previous in filter(None, map(_decode_published_alerts, reported.previous_alerts)):
+            self._ledger.merge_sent_alerts(previous.entries)
+        others = {name: one for name, encoded in reported.alerts.items() if (one := _decode_published_alerts(encoded))}
+        news = self._ledger.select_alerts_to_send(facts, others, trio.current_time())
         if news.begun or news.ended:
             await self._send(facts.state, news)
         if not self._ledger.own.failures:
@@ -90,11 +90,11 @@ class _AlertSender:
             self._worker.record_error(error.message)
             self._ledger.own.failures += 1
         else:
-            self._ledger.record_sent(news, int(1000 * time.time()))
+            self._ledger.record_sent_alerts(news, int(1000 * time.time()))
             _log.info("alert_sent", **{name: [one.text for one in some.values()] for name, some in vars(news).items()})
 
 
-def _decode_published(encoded: bytes) -> PublishedAlerts | None:
+def _decode_published_alerts(encoded: bytes) -> PublishedAlerts | None:
     with suppress(*UNDECODABLE):
         return msgspec.msgpack.decode(encoded, type=PublishedAlerts)
     return None

@@ -99,11 +99,13 @@ class AlertLedger:
         self._due: dict[str, Finding] = {}
         self._seen_at: dict[str, float] = {}
 
-    def decide_alerts(self, facts: StatusFacts, others: Mapping[str, PublishedAlerts], now: float) -> AlertChanges:
+    def select_alerts_to_send(
+        self, facts: StatusFacts, others: Mapping[str, PublishedAlerts], now: float
+    ) -> AlertChanges:
         """Process the current status and the other processes' alert state. Return the alerts that this process must
         send."""
         for other in others.values():
-            self.merge(other.entries)
+            self.merge_sent_alerts(other.entries)
         announced = {key: one.finding for key, one in self.own.entries.items() if one.finding}
         self._update_due_alerts(facts, announced, now)
         everyone = {**others, self._name: self.own}
@@ -119,11 +121,11 @@ class AlertLedger:
         begun = {key: one for key, one in self._due.items() if first_to_see[key] is self.own}
         return AlertChanges(begun, ended if ranked[0] is self.own else {})
 
-    def record_sent(self, news: AlertChanges, wall_ms: int) -> None:
+    def record_sent_alerts(self, news: AlertChanges, wall_ms: int) -> None:
         """Record that the webhook has accepted these alerts."""
         # The new timestamp must be later than those of all existing entries, even if the hosts' clocks differ.
         at_ms = max([wall_ms, *(one.at_ms + 1 for one in self.own.entries.values())])
-        self.merge({key: SentAlert(at_ms, news.begun.get(key)) for key in news.begun | news.ended})
+        self.merge_sent_alerts({key: SentAlert(at_ms, news.begun.get(key)) for key in news.begun | news.ended})
         self.own.failures = 0
 
     def _update_due_alerts(self, facts: StatusFacts, announced: Mapping[str, Finding], now: float) -> None:
@@ -140,7 +142,7 @@ class AlertLedger:
                 self._due[key] = msgspec.structs.replace(one, text=shorten(one.text, TEXT_CHARACTERS_MAX))
         self.own.sees = sorted({key for key, _ in self._since}.union(self._due))
 
-    def merge(self, entries: Mapping[str, SentAlert]) -> None:
+    def merge_sent_alerts(self, entries: Mapping[str, SentAlert]) -> None:
         """Merge another process's records of sent alerts into this process's records. For each problem, the later
         record wins."""
         merged = dict(sorted([*entries.items(), *self.own.entries.items()], key=lambda pair: pair[1].at_ms))

@@ -50,13 +50,13 @@ def console_blueprint(
         return "", 302, {"location": sessions.address.redirect_location(request.message)}
 
     @blueprint.route("/browser<rest:path>", methods=ANY_METHOD)
-    async def follow_bookmark(path: str) -> ResponseReturnValue:
+    async def redirect_minio_bucket_url(path: str) -> ResponseReturnValue:
         """Redirect a bookmark of MinIO's console, `/browser/BUCKET`, to the page of that bucket."""
         bucket = quote(path.lstrip("/").partition("/")[0])
         return "", 302, {"location": f"{sessions.address.redirect_location(request.message)}#/buckets/{bucket}"}
 
     @blueprint.route("/oauth_callback", methods=ANY_METHOD)
-    async def come_back() -> ResponseReturnValue:
+    async def redirect_oauth_callback() -> ResponseReturnValue:
         """Redirect MinIO's OAuth callback URL to the console, so that users of MinIO can keep the redirect URI that
         they registered at their identity provider."""
         return "", 302, {"location": f"console/?{quote(request.message.query, safe='%&=+')}"}
@@ -75,7 +75,7 @@ def console_blueprint(
 
     @blueprint.after_request
     async def protect(response: OperatorResponse) -> OperatorResponse:
-        object_origins = " ".join(links.origins(request.message))
+        object_origins = " ".join(links.object_port_origins(request.message))
         response.headers = datastructures.Headers(_with_security_headers(response.headers, object_origins))
         return response
 
@@ -143,11 +143,11 @@ def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: PresignedLin
 
     @blueprint.route("/rest<subpath:path>", methods=ANY_METHOD)
     async def rest(path: str) -> ResponseReturnValue:
-        return to_quart_response(await gate.forward_rest(request.message, path.encode("latin-1"), g.key))
+        return to_quart_response(await gate.forward_to_rest_api(request.message, path.encode("latin-1"), g.key))
 
     @blueprint.route("/operator<subpath:path>", methods=ANY_METHOD)
     async def operator(path: str) -> ResponseReturnValue:
-        return to_quart_response(await gate.forward_operator(request.message, path.encode("latin-1"), g.key))
+        return to_quart_response(await gate.forward_to_operator_api(request.message, path.encode("latin-1"), g.key))
 
     @blueprint.route("/s3<subpath:path>", methods=ANY_METHOD)
     async def s3(path: str) -> ResponseReturnValue:
@@ -172,7 +172,7 @@ def _session_blueprint(sessions: Sessions, gate: ApiGateway, links: PresignedLin
 
     @blueprint.post("/zip")
     async def plan_zip() -> ResponseReturnValue:
-        return to_quart_response(await gate.plan_zip(request.message, g.key))
+        return to_quart_response(await gate.plan_zip_download(request.message, g.key))
 
     @blueprint.get("/offers")
     async def offers() -> ResponseReturnValue:

@@ -67,7 +67,7 @@ class ApiGateway:
     zips: ZipDownloads
     offers: ConsolePagePermissions
 
-    async def forward_rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
+    async def forward_to_rest_api(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """Forward a request to the REST API.
 
         Raises Refused (InvalidArgument) for a request that reads the content of an object.
@@ -82,15 +82,15 @@ class ApiGateway:
         """Return the list of a bucket's console pages that the session may use."""
         return await self.offers.get(_with_session_key(request, request.path, key))
 
-    async def plan_zip(self, request: Request, key: SessionKey) -> Response:
+    async def plan_zip_download(self, request: Request, key: SessionKey) -> Response:
         """Return a summary of the zip file for the selected objects, and a ticket for downloading the file."""
-        return await self.zips.plan(_with_session_key(request, request.path, key))
+        return await self.zips.plan_download(_with_session_key(request, request.path, key))
 
     async def download_zip(self, request: Request, key: SessionKey) -> Response:
-        """Stream the zip file for a ticket from `plan_zip`."""
+        """Stream the zip file for a ticket from `plan_zip_download`."""
         return await self.zips.download(_with_session_key(request, request.path, key))
 
-    async def forward_operator(self, request: Request, path: bytes, key: SessionKey) -> Response:
+    async def forward_to_operator_api(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """Forward a request to the API of the operator port."""
         return await self.operator_api(_with_session_key(request, path, key))
 

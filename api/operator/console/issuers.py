@@ -135,7 +135,7 @@ class IssuerSignIn:
         if not _CONSOLE_URL.fullmatch(given.page):
             raise _sign_in_error(f"the console's address must end in /console/, but is {given.page[:200]!r}")
         config = self._issuer_config(given.issuer)
-        found = await self._cached_discovery(config)
+        found = await self._cached_discovery_document(config)
         state, nonce, verifier = (secrets.token_urlsafe(32) for _ in range(3))
         back = urljoin(given.page, config.redirect_url) if config.redirect_url else given.page
         scopes = config.scopes or (config.discovery_url and found.scopes_supported) or ()
@@ -165,16 +165,16 @@ class IssuerSignIn:
         """
         request.notes.action = "sts:AssumeRoleWithWebIdentity"
         given, began = await _read_sign_in_body(request, FinishSignInBody), trio.current_time()
-        attempt = self._unseal_attempt(given)
+        attempt = self._decrypt_sign_in_attempt(given)
         config = self._issuer_config(attempt.issuer)
-        found = await self._cached_discovery(config)
+        found = await self._cached_discovery_document(config)
         # Prevents mix-up attacks (RFC 9207).
         if given.iss is not None and not matches_issuer(config, found.issuer, given.iss):
             raise _sign_in_error(
                 f"the sign-in response did not come from the identity provider {config.issuer}; try again"
             )
         token, access = await self._call_issuer(
-            config, "get a token from", lambda: _exchange_code(config, found, attempt, given.code)
+            config, "get a token from", lambda: _exchange_code_for_tokens(config, found, attempt, given.code)
         )
         identity = await self._verify_id_token(config, token, attempt)
         failure = ""
@@ -190,7 +190,9 @@ class IssuerSignIn:
             failure = f". Claims may be missing, because {error.message}"
         request = replace(request, deadline=request.deadline + trio.current_time() - began)
         try:
-            session = await self._roles.assume(request, config, token, identity, more, self._sessions.lasts_s)
+            session = await self._roles.assume_role_for_id_token(
+                request, config, token, identity, more, self._sessions.lasts_s
+            )
         except Refused as error:
             raise Refused(error.code, error.message + failure) from None
         if failure and (needed := await self._roles.missing_restricting_claims(request, session, identity)):
@@ -206,7 +208,7 @@ class IssuerSignIn:
             )
         return self._configs[issuer]
 
-    def _unseal_attempt(self, given: FinishSignInBody) -> _SignInAttempt:
+    def _decrypt_sign_in_attempt(self, given: FinishSignInBody) -> _SignInAttempt:
         try:
             text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _SEAL_CONTEXT)
             attempt = msgspec.json.decode(text, type=_SignInAttempt)
@@ -238,10 +240,12 @@ class IssuerSignIn:
             raise _sign_in_error("the ID token lacks the nonce of this sign-in")
         return identity
 
-    async def _cached_discovery(self, config: OidcConfig) -> DiscoveryDocument:
+    async def _cached_discovery_document(self, config: OidcConfig) -> DiscoveryDocument:
         known = self._discovered.get(config)
         if known is None or trio.current_time() >= known[0]:
-            found = await self._call_issuer(config, "read the discovery document of", lambda: _fetch_discovery(config))
+            found = await self._call_issuer(
+                config, "read the discovery document of", lambda: _fetch_discovery_document(config)
+            )
             known = self._discovered[config] = trio.current_time() + DISCOVERY_CACHE_S, found
         return known[1]
 
@@ -265,7 +269,7 @@ class IssuerSignIn:
         raise Unavailable("IssuerUnavailable", f"the server could not {what} {config.issuer}: {reason}")
 
 
-async def _fetch_discovery(config: OidcConfig) -> DiscoveryDocument:
+async def _fetch_discovery_document(config: OidcConfig) -> DiscoveryDocument:
     """Fetch the issuer's discovery document, and check that its endpoint URLs are secure. Raises the errors of
     `fetch`."""
     found = await fetch_discovery_document(fetch, config)
@@ -276,7 +280,7 @@ async def _fetch_discovery(config: OidcConfig) -> DiscoveryDocument:
     return found
 
 
-async def _exchange_code(
+async def _exchange_code_for_tokens(
     config: OidcConfig, found: DiscoveryDocument, attempt: _SignInAttempt, code: str
 ) -> tuple[str, str]:
     """Exchange the authorization code for the ID token and the access token.

@@ -31,7 +31,7 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     * `save_as` makes browsers download the object under this file name instead of displaying it.
     * `content_type` overrides the object's content type.
-    * `origin` is one of `PresignedLinks.origins`, or '' for a link through the console's relay.
+    * `origin` is one of `PresignedLinks.object_port_origins`, or '' for a link through the console's relay.
     * `inline` makes browsers display an object that is stored as an attachment.
     """
 
@@ -70,28 +70,31 @@ class PresignedLinks:
         return {
             "url": self.origin(request),
             "is_public": bool(self._url),
-            "origins": self.origins(request),
+            "origins": self.object_port_origins(request),
             "region": self._region,
             "cluster_id": self._cluster_id,
         }
 
     def origin(self, request: Request) -> str:
         """Return the base URL of the object port for S3 clients and shared links, or '' if it is unknown."""
-        return self._url or self._same_host_origin(request)
+        return self._url or self._object_port_url_on_same_host(request)
 
-    def origins(self, request: Request) -> list[str]:
+    def object_port_origins(self, request: Request) -> list[str]:
         """Return the base URLs at which this browser may reach the object port, the most likely first.
 
         A browser that connected directly to the operator port already reaches this host and trusts its certificate. It
         may not reach or trust the public URL.
         """
-        found = (self._same_host_origin(request) if self._is_direct_connection(request) else "", self.origin(request))
+        found = (
+            self._object_port_url_on_same_host(request) if self._is_direct_connection(request) else "",
+            self.origin(request),
+        )
         return [*dict.fromkeys(filter(None, found))]
 
     def _is_direct_connection(self, request: Request) -> bool:
         return request.headers.get("host", "").endswith(f":{self._ports['operator']}")
 
-    def _same_host_origin(self, request: Request) -> str:
+    def _object_port_url_on_same_host(self, request: Request) -> str:
         """Return the URL of the object port on the host in the request's Host header, or '' if that header is
         invalid."""
         port = self._ports["object"]
@@ -115,7 +118,7 @@ class PresignedLinks:
             raise Refused(
                 "InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is not a valid media type"
             )
-        if given.origin not in (None, "", *self.origins(request)):
+        if given.origin not in (None, "", *self.object_port_origins(request)):
             raise Refused(
                 "InvalidArgument", "the requested origin is not an address of the object port; reload the page"
             )

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import msgspec
 import trio
 
-from api.core.access.sessions import Session, new_credentials
+from api.core.access.sessions import Session, new_temporary_credentials
 from api.operator.console.sessions import Sessions
 from api.protocols.iam.ldap.users import ACTION, LdapUsers
 from api.protocols.rest.bodies import read_json
@@ -43,5 +43,7 @@ class PasswordSignIn:
             raise Refused("MalformedJSON", "the request body must have the fields name and password")
         user = await self.users.sign_in(given.name, given.password, request.notes)
         request, now = replace(request, deadline=request.deadline + trio.current_time() - began), int(time.time())
-        session = Session(new_credentials().secret_key, now, now + self.sessions.lasts_s, name=user.name, ldap=user)
+        session = Session(
+            new_temporary_credentials().secret_key, now, now + self.sessions.lasts_s, name=user.name, ldap=user
+        )
         return await self.sessions.start_session(request, session)

@@ -13,9 +13,9 @@ import msgspec
 from api.core.access.external import EXTERNAL_USERS_LEVEL
 from api.core.access.identities import compile_stored_policy
 from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim
-from api.core.access.sessions import Session, new_credentials, open_session
+from api.core.access.sessions import Session, new_temporary_credentials, open_session
 from api.protocols.iam.external.permissions import PermissionCollector
-from api.protocols.iam.protocol.arns import arn_of
+from api.protocols.iam.protocol.arns import entity_arn
 from api.protocols.iam.protocol.responses import VERSIONS
 from api.protocols.iam.sts.claims import USER_INFO, missing_claims_that_could_restrict, seal_claims
 from api.protocols.s3.protocol import xml
@@ -44,7 +44,7 @@ class RoleAssumer:
     sealer: Sealer
     account: str
 
-    async def assume(
+    async def assume_role_for_id_token(
         self,
         request: Request,
         config: OidcConfig,
@@ -112,7 +112,7 @@ class RoleAssumer:
         await self.meta.require_level(EXTERNAL_USERS_LEVEL, "Policies from an issuer")
         request.notes.user, now = _session_name(identity), int(time.time())
         user = await sign_in(PermissionCollector(self.meta, self.account, request.deadline), config, identity.claims)
-        return Session(new_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)
+        return Session(new_temporary_credentials().secret_key, now, now + lasts_s, name=user.name, web=user)
 
     async def _find_role(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))
@@ -121,7 +121,7 @@ class RoleAssumer:
         return None
 
     async def _try_assume_role(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
-        action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
+        action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": entity_arn(role)}
         form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
         request.notes.resource = ""  # cleared so that the logs show only the last IAM role that was tried
         post = replace(request, method="POST", path=b"/", query=b"", body=InMemoryBody(form), length=len(form))

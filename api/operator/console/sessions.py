@@ -194,7 +194,7 @@ class Sessions:
     async def _require_session(self, request: Request) -> Session:
         """Return the session of a request. Raises Refused (Unauthorized) if the session is missing, has expired or was
         signed out."""
-        session = self._unseal_cookie(request)
+        session = self._decrypt_session_cookie(request)
         command, is_diagnosis = (
             _sign_out_command(session),
             request.method == "GET" and request.path in _DIAGNOSTIC_PATHS,
@@ -206,13 +206,13 @@ class Sessions:
             if is_diagnosis:
                 return session
             raise
-        if found.is_signed_out(command.session, command.expires_s) or found.is_signed_out_everywhere_since(
+        if found.is_signed_out(command.session, command.expires_s) or found.is_covered_by_global_sign_out(
             session.issued_s
         ):
             raise Refused("Unauthorized", "the session was signed out; sign in again")
         return session
 
-    def _unseal_cookie(self, request: Request) -> Session:
+    def _decrypt_session_cookie(self, request: Request) -> Session:
         token = self._token_from_cookies(request.headers.get("cookie", ""))
         if not token:
             raise Refused("Unauthorized", "sign in with an access key and its secret key")
@@ -227,7 +227,9 @@ class Sessions:
             access_key = "ASIA" + self._sealer.keyed_hash(session.secret).hex()[:16].upper()
             key = SessionKey(access_key, session.secret, seal_session(self._sealer, access_key, session))
             try:
-                role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
+                role = await self._keyring.decrypt_session_token(
+                    access_key, key.token, deadline=deadline, trace_id=trace_id
+                )
             except Refused as error:
                 reason = error.message if session.external else "the role of this session was deleted"
                 raise Refused("Unauthorized", f"{reason}; sign in again") from None

@@ -7,7 +7,7 @@ from copy import replace
 from dataclasses import dataclass, field
 
 from api.core.access.bearer import SESSION_HEADER
-from api.protocols.s3.auth.canonical_request import canonical_paths, encode_as_sent
+from api.protocols.s3.auth.canonical_request import canonical_paths, path_or_query_as_sent
 from api.protocols.s3.auth.payload import HEADER
 from api.protocols.s3.auth.signer import sign_headers
 from api.runtime.http.messages import InMemoryBody, Request
@@ -32,7 +32,7 @@ def sign_with_session_key(request: Request, key: SessionKey, service: str, body:
     kept."""
     md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
     headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest(), **key.headers}
-    target = f"{canonical_paths(request.path)[0]}?{encode_as_sent(request.query)}"
+    target = f"{canonical_paths(request.path)[0]}?{path_or_query_as_sent(request.query)}"
     headers |= sign_headers(key, request.method, target, headers, now, service)
     agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
     return replace(request, headers=agent | headers, body=InMemoryBody(body), length=len(body))

@@ -15,7 +15,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue
 
-from api.core.data.layout import responding_capacity
+from api.core.data.layout import capacity_of_responding_disks
 from api.core.data.nodes import Nodes
 from api.operator.adapter import request
 from api.runtime.http.counters import DURATIONS_S, UNKNOWN_OPERATION, RequestCounters
@@ -48,9 +48,9 @@ class TrafficSampler:
         self._counters = counters
         self._nodes = nodes
         self._samples: deque[Sample] = deque(maxlen=SAMPLE_RETENTION_S // SAMPLE_INTERVAL_S)
-        self._before = self._totals()
+        self._before = self._read_counter_totals()
 
-    def _totals(self) -> list[int]:
+    def _read_counter_totals(self) -> list[int]:
         """Return the current totals of requests, failed requests, received bytes and sent bytes, followed by the
         response time histogram."""
         counters = self._counters
@@ -72,18 +72,18 @@ class TrafficSampler:
 
     def record_sample(self, seconds: float) -> None:
         """Record a sample for the interval that just ended, which lasted `seconds`."""
-        totals = self._totals()
+        totals = self._read_counter_totals()
         requests, errors, received, sent, *times = map(sub, totals, self._before)
         self._before = totals
-        space = responding_capacity(self._nodes)
+        space = capacity_of_responding_disks(self._nodes)
         sample = Sample(
             at_s=int(time.time()),
             requests=round(requests / seconds, 2),
             errors=round(errors / seconds, 2),
             received_bytes=round(received / seconds, 2),
             sent_bytes=round(sent / seconds, 2),
-            median_ms=round(1000 * quantile(times, 0.5), 2),
-            p99_ms=round(1000 * quantile(times, 0.99), 2),
+            median_ms=round(1000 * response_time_quantile(times, 0.5), 2),
+            p99_ms=round(1000 * response_time_quantile(times, 0.99), 2),
             used_bytes=space.bytes_total - space.bytes_free,
             total_bytes=space.bytes_total,
         )
@@ -119,7 +119,7 @@ def _is_charted_operation(operation: str) -> bool:
     return operation not in (UNKNOWN_OPERATION, "EdgePoll") and not operation.startswith("operator:")
 
 
-def quantile(counts: Sequence[int], share: float) -> float:
+def response_time_quantile(counts: Sequence[int], share: float) -> float:
     """Return the `share` quantile of a response time histogram, or 0 if the histogram is empty. The value is
     interpolated within a histogram bucket, as in Prometheus."""
     sums = list(accumulate(counts))

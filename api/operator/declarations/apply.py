@@ -56,7 +56,7 @@ async def apply_declaration_to_cluster(site: TargetCluster, declaration: Declara
     Raises Refused (InvalidDeclaration, LevelTooLow) before any change. After other errors, some changes may be applied.
     """
     await site.meta.require_level(4, "`trilith apply`")
-    planner = _Planner(dataclasses.replace(site, meta=DryRunMetadata(site.meta), warnings=[]))
+    planner = _DeclarationPlanner(dataclasses.replace(site, meta=DryRunMetadata(site.meta), warnings=[]))
     await planner.run(declaration)
     raise_if_problems(planner.problems)
     if plan:
@@ -74,7 +74,7 @@ async def apply_declaration_to_cluster(site: TargetCluster, declaration: Declara
     return planner.found
 
 
-class _Planner:
+class _DeclarationPlanner:
     """Applies a declaration in a dry run, and records the `steps` that change something and all `problems`."""
 
     def __init__(self, site: TargetCluster) -> None:
@@ -96,7 +96,7 @@ class _Planner:
 
         users = sorted(entries(USERS), key=lambda user: declaration.user[user.name].account != user.name)
         for stage in ([*users, *entries(POLICIES, GROUPS, ROLES, TARGETS, BUCKETS)], entries(KEYS)):
-            for entry in [entry for entry in stage if await self._create_if_missing(entry)]:
+            for entry in [entry for entry in stage if await self._create_resource_if_missing(entry)]:
                 for part in entry.kind.parts:
                     with self._collecting_problems(str(entry)):
                         await self._apply_field_group(entry, part)
@@ -105,7 +105,7 @@ class _Planner:
             keys = (await self._site.read(ListAccessKeys(Entity("user", "", name)))).keys
             self.found.undeclared += (f"key.{key.access_key}" for key in keys if key.access_key not in declaration.key)
 
-    async def _create_if_missing(self, entry: _TableEntry) -> bool:
+    async def _create_resource_if_missing(self, entry: _TableEntry) -> bool:
         """Create the resource of a table unless it already exists. Return False if it could not be created."""
         kind, name, table = entry
         with self._collecting_problems(str(entry)):

@@ -12,7 +12,11 @@ from msgspec.structs import astuple
 from api.core.access.identities import bucket_rules, encode_setting, encode_stored_policy
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.document import Policy, parse
-from api.core.operations.permissions.access_modes import build_access_report, policy_with_mode, split_policy
+from api.core.operations.permissions.access_modes import (
+    build_access_report,
+    policy_with_access_mode,
+    split_policy_into_mode_and_rest,
+)
 from api.core.operations.permissions.bucket_access import check_acl_allowed, check_policy_allowed
 from api.operator.declarations.kinds import FieldGroup, Fields
 from api.operator.declarations.schema import BucketTable, PublicAccessFlag
@@ -75,8 +79,11 @@ async def _read_policy(site: TargetCluster, name: str) -> Fields:
     policy = (await _read_access_rules(site, name)).policy
     if policy is None:
         return {"access": "private", "policy": None}
-    mode, written = split_policy(policy.text, name)[0], await site.format_bound_policy(policy, "bucket", name)
-    if written == site.format_policy(policy_with_mode(None, name, mode) or ""):
+    mode, written = (
+        split_policy_into_mode_and_rest(policy.text, name)[0],
+        await site.format_policy_with_principals(policy, "bucket", name),
+    )
+    if written == site.format_policy(policy_with_access_mode(None, name, mode) or ""):
         return {"access": mode, "policy": None}
     return {"access": None, "policy": written}
 
@@ -88,7 +95,7 @@ async def _write_policy(site: TargetCluster, name: str, table: BucketTable) -> N
         policy = await site.parse_policy(table.policy, "bucket", name) if table.policy else None
     if table.access is not None:
         policy = _replace_policy_document(
-            policy, policy_with_mode(None if policy is None else policy.text, name, table.access), name
+            policy, policy_with_access_mode(None if policy is None else policy.text, name, table.access), name
         )
     if policy is not None and (table.policy or table.access != "private"):
         check_policy_allowed(policy, _ignore_declared_public_block(rules, table))

@@ -5,7 +5,7 @@ import sys
 from msgspec.structs import asdict
 
 from api.core.data.coding.bucket_schemes import SCHEME_CHOSEN_SETTING
-from api.core.operations.permissions.bucket_access import settings_with_acls
+from api.core.operations.permissions.bucket_access import settings_that_enable_acls
 from api.core.operations.settings.cors import CORS, CorsRule
 from api.core.operations.settings.payer import PAYER
 from api.core.operations.settings.tags import TAGS
@@ -48,9 +48,9 @@ async def _list_bucket_names(site: TargetCluster) -> list[str]:
 
 async def _create_bucket(site: TargetCluster, name: str, table: BucketTable) -> None:
     call = site.new_call(await site.account_canonical_id(table.owner or ROOT))
-    scheme = await site.buckets.choose_scheme(table.copies, table.coded, call)
-    region = Regions(site.config.s3.region).parse_constraint(table.region or "")
-    settings = settings_with_acls() if site.config.s3.new_buckets == "acls" else {}
+    scheme = await site.buckets.choose_redundancy_scheme(table.copies, table.coded, call)
+    region = Regions(site.config.s3.region).parse_location_constraint(table.region or "")
+    settings = settings_that_enable_acls() if site.config.s3.new_buckets == "acls" else {}
     await site.buckets.create(name, call, scheme, region=region, settings=settings)
     if scheme is not None:
         await _mark_scheme_as_explicit(site, name)
@@ -86,20 +86,20 @@ async def _read_owner_and_region(site: TargetCluster, name: str) -> Fields:
     return {"owner": owner, "region": region or bucket.region or Regions().region_of(None)}
 
 
-async def _read_scheme(site: TargetCluster, name: str) -> Fields:
+async def _read_redundancy_scheme(site: TargetCluster, name: str) -> Fields:
     scheme = (await site.get_bucket(name)).scheme
     if isinstance(scheme, Replicated):
         return {"copies": scheme.n, "coded": None}
     return {"copies": None, "coded": f"{scheme.k}+{scheme.m}"}
 
 
-async def _write_scheme(site: TargetCluster, name: str, table: BucketTable) -> None:
+async def _write_redundancy_scheme(site: TargetCluster, name: str, table: BucketTable) -> None:
     if (table.copies, table.coded) == (None, "auto") and not isinstance(
         (await site.get_bucket(name)).scheme, Replicated
     ):
         # Keep the bucket's redundancy scheme: after a disk is added, reapplying "auto" must not rewrite every object.
         return
-    scheme = await site.buckets.choose_scheme(table.copies, table.coded, site.new_call())
+    scheme = await site.buckets.choose_redundancy_scheme(table.copies, table.coded, site.new_call())
     assert scheme is not None, "a field group is written only if the file has one of its fields"
     await site.commit(SetScheme(name, scheme))
     await _mark_scheme_as_explicit(site, name)
@@ -114,14 +114,14 @@ async def _write_versioning(site: TargetCluster, name: str, table: BucketTable) 
     await site.commit(SetVersioning(name, "enabled" if table.versioning is True else "suspended"))
 
 
-async def _read_lock(site: TargetCluster, name: str) -> Fields:
+async def _read_object_lock(site: TargetCluster, name: str) -> Fields:
     lock = (await site.get_bucket(name)).lock
     if lock is None or (default := lock.default) is None:
         return {"lock": lock is not None}
     return {"lock": Lock("governance" if default.mode == "GOVERNANCE" else "compliance", default.days, default.years)}
 
 
-async def _write_lock(site: TargetCluster, name: str, table: BucketTable) -> None:
+async def _write_object_lock(site: TargetCluster, name: str, table: BucketTable) -> None:
     lock, default = table.lock, None
     if not lock:
         raise Refused(
@@ -129,7 +129,7 @@ async def _write_lock(site: TargetCluster, name: str, table: BucketTable) -> Non
         )
     if isinstance(lock, Lock):
         default = DefaultRetention("GOVERNANCE" if lock.mode == "governance" else "COMPLIANCE", lock.days, lock.years)
-    await site.buckets.set_lock(name, BucketLock(default), site.new_call())
+    await site.buckets.set_object_lock(name, BucketLock(default), site.new_call())
 
 
 async def _read_history_and_snapshots(site: TargetCluster, name: str) -> Fields:
@@ -201,21 +201,21 @@ async def _write_compression(site: TargetCluster, name: str, table: BucketTable)
     await site.commit(SetCompression(name, new))
 
 
-async def _read_caching(site: TargetCluster, name: str) -> Fields:
+async def _read_cache_settings(site: TargetCluster, name: str) -> Fields:
     bucket = await site.get_bucket(name)
     return {"cache_control": bucket.cache_control, "edge_responses": bucket.edge_responses}
 
 
-async def _write_caching(site: TargetCluster, name: str, table: BucketTable) -> None:
+async def _write_cache_settings(site: TargetCluster, name: str, table: BucketTable) -> None:
     await site.buckets.set_caching(SetCaching(name, table.cache_control, table.edge_responses), site.new_call())
 
 
-async def _read_feed(site: TargetCluster, name: str) -> Fields:
+async def _read_change_feed_setting(site: TargetCluster, name: str) -> Fields:
     state = (await site.read(GetFeed(name))).state
     return {"feed": state is not None and state.feed.switched}
 
 
-async def _write_feed(site: TargetCluster, name: str, table: BucketTable) -> None:
+async def _write_change_feed_setting(site: TargetCluster, name: str, table: BucketTable) -> None:
     await site.commit(SwitchFeed(name, bool(table.feed)))
 
 
@@ -257,15 +257,15 @@ async def _write_cors(site: TargetCluster, name: str, table: BucketTable) -> Non
 
 _PARTS: list[FieldGroup[BucketTable]] = [
     FieldGroup(_read_owner_and_region),
-    FieldGroup(_read_scheme, _write_scheme, only_given=True),
+    FieldGroup(_read_redundancy_scheme, _write_redundancy_scheme, only_given=True),
     FieldGroup(_read_encryption, _write_encryption),
     FieldGroup(_read_compression, _write_compression),
     FieldGroup(_read_versioning, _write_versioning),
-    FieldGroup(_read_lock, _write_lock),
+    FieldGroup(_read_object_lock, _write_object_lock),
     FieldGroup(_read_history_and_snapshots, _write_history_and_snapshots),
     *quota_field_groups("bucket"),
-    FieldGroup(_read_caching, _write_caching),
-    FieldGroup(_read_feed, _write_feed),
+    FieldGroup(_read_cache_settings, _write_cache_settings),
+    FieldGroup(_read_change_feed_setting, _write_change_feed_setting),
     FieldGroup(_read_tags, _write_tags),
     FieldGroup(_read_requester_pays, _write_requester_pays),
     FieldGroup(_read_website, _write_website),

@@ -15,7 +15,7 @@ from metaraft.protocol.named_keys import DEFAULT_KEY
 KINDS: tuple[ResourceKind[Any], ...] = (BUCKETS, USERS, KEYS, GROUPS, ROLES, POLICIES, TARGETS)
 
 
-async def export(site: TargetCluster, *, with_secrets: bool = False) -> ExportResult:
+async def export_cluster_declaration(site: TargetCluster, *, with_secrets: bool = False) -> ExportResult:
     """Return a declaration of all declarable resources of the cluster, omitting default values.
 
     Raises Refused (LevelTooLow) below feature level 4, and Unavailable if the metadata cannot be read.

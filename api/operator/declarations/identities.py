@@ -18,8 +18,8 @@ from api.operator.declarations.quotas import quota_field_groups
 from api.operator.declarations.schema import GroupTable, PolicyTable, RoleTable, Table, UserTable
 from api.operator.declarations.site import ROOT, TargetCluster
 from api.operator.declarations.units import format_exact_duration, parse_duration_s
-from api.protocols.iam.entities.aws_policies import DOCUMENTS, aws_policy
-from api.protocols.iam.protocol.arns import check_name, check_path, new_id
+from api.protocols.iam.entities.aws_policies import DOCUMENTS, find_built_in_policy
+from api.protocols.iam.protocol.arns import check_entity_name, check_entity_path, new_entity_id
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.iam import commands
 from metaraft.protocol.iam.model import (
@@ -47,7 +47,7 @@ async def _entity_for_name(kind: EntityKind, site: TargetCluster, name: str) -> 
     if kind == "user":
         return Entity(kind, "", name)
     account, _, own_name = name.rpartition("/")
-    return Entity(kind, await site.account_canonical_id(account), check_name("the name", own_name, kind))
+    return Entity(kind, await site.account_canonical_id(account), check_entity_name("the name", own_name, kind))
 
 
 async def _list_entity_names(kind: EntityKind, site: TargetCluster) -> list[str]:
@@ -82,7 +82,7 @@ class _EntityFieldGroup(NamedTuple):
 # ---- fields that several kinds of entities share
 
 
-async def _read_path(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_iam_path(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     return {"path": found.entity.path}
 
 
@@ -107,9 +107,9 @@ async def _read_inline_policies(site: TargetCluster, entity: Entity, found: Enti
 
 
 async def _write_inline_policies(site: TargetCluster, entity: Entity, found: EntityFound, table: GroupTable) -> None:
-    _require_no_own_account(entity)
+    _reject_user_with_own_account(entity)
     documents = {
-        check_name("the name", name, "policy"): (await site.parse_policy(text, "identity")).text
+        check_entity_name("the name", name, "policy"): (await site.parse_policy(text, "identity")).text
         for name, text in (table.inline or {}).items()
     }
     if table.rights:
@@ -123,7 +123,7 @@ async def _write_inline_policies(site: TargetCluster, entity: Entity, found: Ent
         await site.commit(commands.SetInlinePolicy(entity, name, document))
 
 
-def _require_no_own_account(entity: Entity) -> None:
+def _reject_user_with_own_account(entity: Entity) -> None:
     if not entity.account:
         message = (
             f"{entity.name!r} has an account of its own, in which it already has all permissions; "
@@ -145,10 +145,10 @@ async def _declared_policy_name(site: TargetCluster, holder: Entity, policy: Man
 
 async def _resolve_policy_name(site: TargetCluster, holder: Entity, name: str) -> Entity:
     """Return the account's policy with this name, or else the built-in policy, which is stored on first use."""
-    _require_no_own_account(holder)
+    _reject_user_with_own_account(holder)
     if (own := await _find_account_policy(site, holder.account, name)) is not None:
         return own
-    if (built_in := aws_policy(name.removeprefix(_BUILT_IN))) is None:
+    if (built_in := find_built_in_policy(name.removeprefix(_BUILT_IN))) is None:
         raise Refused("NoSuchPolicy", f"there is no policy {name!r}; `trilith policy list` shows the policies")
     with suppress_refused("EntityAlreadyExists"):
         await site.commit(commands.CreatePolicy(built_in, DOCUMENTS[built_in.name][1]))
@@ -168,11 +168,11 @@ async def _write_attached_policies(site: TargetCluster, entity: Entity, found: E
         await site.commit(commands.AttachPolicy(entity, policy))
 
 
-async def _read_boundary(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
+async def _read_permissions_boundary(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
     return {"boundary": "" if found.boundary is None else await _declared_policy_name(site, entity, found.boundary)}
 
 
-async def _write_boundary(
+async def _write_permissions_boundary(
     site: TargetCluster, entity: Entity, _found: EntityFound, table: UserTable | RoleTable
 ) -> None:
     policy = await _resolve_policy_name(site, entity, table.boundary) if table.boundary else None
@@ -184,8 +184,8 @@ async def _write_boundary(
 
 async def _create_user(site: TargetCluster, name: str, table: UserTable) -> None:
     account = "" if table.account == name else await site.account_canonical_id(table.account or ROOT)
-    canonical_id = table.id or (new_id("user") if account else secrets.token_hex(32))
-    path = check_path(table.path or "/")
+    canonical_id = table.id or (new_entity_id("user") if account else secrets.token_hex(32))
+    path = check_entity_path(table.path or "/")
     user = User(name, canonical_id, table.display_name or name, table.email or "", account=account, path=path)
     if table.id and (account or table.id == site.root):
         raise Refused(
@@ -205,12 +205,12 @@ async def _read_user(site: TargetCluster, _entity: Entity, found: EntityFound) -
     return {"account": account, "id": own_id, "display_name": user.display_name, "email": user.email}
 
 
-async def _read_groups(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
+async def _read_group_memberships(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
     return {"groups": sorted(group.name for group in found.groups)}
 
 
-async def _write_groups(site: TargetCluster, entity: Entity, found: EntityFound, table: UserTable) -> None:
-    _require_no_own_account(entity)
+async def _write_group_memberships(site: TargetCluster, entity: Entity, found: EntityFound, table: UserTable) -> None:
+    _reject_user_with_own_account(entity)
     for group in sorted({group.name for group in found.groups}.difference(table.groups or ())):
         await site.commit(commands.SetMembership(entity.account, group, entity.name, member=False))
     for group in table.groups or ():
@@ -218,8 +218,8 @@ async def _write_groups(site: TargetCluster, entity: Entity, found: EntityFound,
 
 
 async def _create_group(site: TargetCluster, name: str, table: GroupTable) -> None:
-    entity, path = await _entity_for_name("group", site, name), check_path(table.path or "/")
-    await site.commit(commands.CreateGroup(Group(new_id("group"), entity.account, entity.name, path)))
+    entity, path = await _entity_for_name("group", site, name), check_entity_path(table.path or "/")
+    await site.commit(commands.CreateGroup(Group(new_entity_id("group"), entity.account, entity.name, path)))
 
 
 # ---- roles
@@ -228,8 +228,10 @@ async def _create_group(site: TargetCluster, name: str, table: GroupTable) -> No
 async def _create_role(site: TargetCluster, name: str, table: RoleTable) -> None:
     if not table.trust:
         raise Refused("InvalidArgument", "a new role needs `trust`, the policy that specifies who may assume it")
-    entity, path = await _entity_for_name("role", site, name), check_path(table.path or "/")
-    await site.commit(commands.CreateRole(Role(new_id("role"), entity.account, entity.name, _TRUSTS_NOBODY, path)))
+    entity, path = await _entity_for_name("role", site, name), check_entity_path(table.path or "/")
+    await site.commit(
+        commands.CreateRole(Role(new_entity_id("role"), entity.account, entity.name, _TRUSTS_NOBODY, path))
+    )
 
 
 async def _read_role(_site: TargetCluster, _entity: Entity, found: EntityFound) -> Fields:
@@ -246,7 +248,7 @@ async def _write_role(site: TargetCluster, entity: Entity, _found: EntityFound, 
 async def _read_trust_policy(site: TargetCluster, entity: Entity, found: EntityFound) -> Fields:
     assert found.role is not None
     policy = compile_stored_policy(found.role.trust_policy, "trust")
-    return {"trust": await site.format_bound_policy(policy, "trust", entity.name)}
+    return {"trust": await site.format_policy_with_principals(policy, "trust", entity.name)}
 
 
 async def _write_trust_policy(site: TargetCluster, entity: Entity, _found: EntityFound, table: RoleTable) -> None:
@@ -260,8 +262,8 @@ async def _write_trust_policy(site: TargetCluster, entity: Entity, _found: Entit
 
 
 async def _create_policy(site: TargetCluster, name: str, table: PolicyTable) -> None:
-    entity, path = await _entity_for_name("policy", site, name), check_path(table.path or "/")
-    policy = ManagedPolicy(new_id("policy"), entity.account, entity.name, path, table.description or "")
+    entity, path = await _entity_for_name("policy", site, name), check_entity_path(table.path or "/")
+    policy = ManagedPolicy(new_entity_id("policy"), entity.account, entity.name, path, table.description or "")
     await site.commit(commands.CreatePolicy(policy, (await site.parse_policy(table.document, "identity")).text))
 
 
@@ -270,11 +272,11 @@ async def _read_description(_site: TargetCluster, _entity: Entity, found: Entity
     return {"description": found.policy.description}
 
 
-async def _read_document(site: TargetCluster, entity: Entity, _found: EntityFound) -> Fields:
+async def _read_policy_document(site: TargetCluster, entity: Entity, _found: EntityFound) -> Fields:
     return {"document": site.format_policy((await site.read(GetPolicyDocument(entity))).document)}
 
 
-async def _write_document(site: TargetCluster, entity: Entity, found: EntityFound, table: PolicyTable) -> None:
+async def _write_policy_document(site: TargetCluster, entity: Entity, found: EntityFound, table: PolicyTable) -> None:
     document, policy = (await site.parse_policy(table.document, "identity")).text, found.policy
     assert policy is not None
     if len(policy.versions) >= POLICY_VERSIONS_MAX:
@@ -295,20 +297,20 @@ def _define_entity_kind[T: Table](
 ) -> ResourceKind[T]:
     bound = [
         one.for_kind(kind) if isinstance(one, _EntityFieldGroup) else one
-        for one in (_EntityFieldGroup(_read_path), *parts)
+        for one in (_EntityFieldGroup(_read_iam_path), *parts)
     ]
     return ResourceKind(kind, table, "NoSuchEntity", partial(_list_entity_names, kind), create, bound, _entity_defaults)
 
 
 _TAGS = _EntityFieldGroup(_read_tags, _write_tags)
-_MEMBERSHIPS = _EntityFieldGroup(_read_groups, _write_groups)
+_MEMBERSHIPS = _EntityFieldGroup(_read_group_memberships, _write_group_memberships)
 _TRUST = _EntityFieldGroup(_read_trust_policy, _write_trust_policy)
-_DOCUMENT = _EntityFieldGroup(_read_document, _write_document)
+_DOCUMENT = _EntityFieldGroup(_read_policy_document, _write_policy_document)
 _GRANTS = (
     _EntityFieldGroup(_read_inline_policies, _write_inline_policies),
     _EntityFieldGroup(_read_attached_policies, _write_attached_policies),
 )
-_PERMISSIONS = _EntityFieldGroup(_read_boundary, _write_boundary), _TAGS, *_GRANTS
+_PERMISSIONS = _EntityFieldGroup(_read_permissions_boundary, _write_permissions_boundary), _TAGS, *_GRANTS
 """The groups of fields that define permissions. Fields that limit permissions are written before fields that grant
 them."""
 

@@ -7,7 +7,7 @@ import msgspec
 
 from api.core.kms.names import key_name
 from api.core.operations.inventory import configuration as s3
-from api.core.operations.jobs.actors import root_starter
+from api.core.operations.jobs.actors import root_job_caller_record
 from api.operator.declarations.kinds import FieldGroup, Fields
 from api.operator.declarations.schema import BucketTable, InventoryRule
 from api.operator.declarations.site import TargetCluster
@@ -70,7 +70,9 @@ async def _write_inventories(site: TargetCluster, name: str, table: BucketTable)
         s3.check_configuration(new := _inventory_rule_to_s3(rule), rule.id, like_minio=site.config.s3.like_minio)
         await site.get_bucket(new.target.name)
         await site.buckets.require_named_key(rule.encrypt if isinstance(rule.encrypt, str) else "", site.new_call())
-        definition = InventoryDefinition(msgspec.msgpack.encode(new), root_starter(site.root), new.interval_days)
+        definition = InventoryDefinition(
+            msgspec.msgpack.encode(new), root_job_caller_record(site.root), new.interval_days
+        )
         await site.commit(SetInventory(name, rule.id, definition))
 
 

@@ -70,7 +70,7 @@ async def _key_policy_document(site: TargetCluster, table: KeyTable) -> str:
     return await checked_policy_from_permissions(site, table.rights)
 
 
-async def _read_user(site: TargetCluster, name: str) -> Fields:
+async def _read_key_owner(site: TargetCluster, name: str) -> Fields:
     return {"user": (await _read_access_key(site, name)).user}
 
 
@@ -96,21 +96,21 @@ async def _write_secret(site: TargetCluster, name: str, table: KeyTable) -> None
     await site.commit(ChangeAccessKey(name, sealed_secret=_encrypt_secret(site, name, table)))
 
 
-async def _read_state(site: TargetCluster, name: str) -> Fields:
+async def _read_access_key_state(site: TargetCluster, name: str) -> Fields:
     key = await _read_access_key(site, name)
     expires = iso_time(key.expires_ms) if key.expires_ms else "none"
     return {"active": key.active, "expires": expires, "description": key.description}
 
 
-async def _write_state(site: TargetCluster, name: str, table: KeyTable) -> None:
+async def _write_access_key_state(site: TargetCluster, name: str, table: KeyTable) -> None:
     await site.commit(ChangeAccessKey(name, table.active, _parse_expiry_ms(table.expires), table.description))
 
 
 _PARTS: list[FieldGroup[KeyTable]] = [
-    FieldGroup(_read_user),
+    FieldGroup(_read_key_owner),
     FieldGroup(_read_policy, _write_policy, only_given=True),
     FieldGroup(_read_secret, _write_secret),
-    FieldGroup(_read_state, _write_state),
+    FieldGroup(_read_access_key_state, _write_access_key_state),
 ]
 
 KEYS = ResourceKind(

@@ -21,7 +21,7 @@ def quota_field_groups(kind: QuotaKind) -> list[FieldGroup[Any]]:
     """Return the field groups for the quota and the rate limits of a bucket or a user."""
     return [
         FieldGroup(partial(_read_quota, kind), partial(_write_quota, kind)),
-        FieldGroup(partial(_read_rates, kind), partial(_write_rates, kind)),
+        FieldGroup(partial(_read_rate_limits, kind), partial(_write_rate_limits, kind)),
     ]
 
 
@@ -39,7 +39,7 @@ async def _write_quota(kind: QuotaKind, site: TargetCluster, name: str, table: B
     await site.commit(SetQuota(kind, name, parse_limit(table.quota), parse_limit(table.quota_objects)))
 
 
-async def _read_rates(kind: QuotaKind, site: TargetCluster, name: str) -> Fields:
+async def _read_rate_limits(kind: QuotaKind, site: TargetCluster, name: str) -> Fields:
     row = (
         await site.get_bucket(name) if kind == "bucket" else (await site.read(GetEntity(Entity("user", "", name)))).user
     )
@@ -51,5 +51,5 @@ async def _read_rates(kind: QuotaKind, site: TargetCluster, name: str) -> Fields
     }
 
 
-async def _write_rates(kind: QuotaKind, site: TargetCluster, name: str, table: BucketTable | UserTable) -> None:
+async def _write_rate_limits(kind: QuotaKind, site: TargetCluster, name: str, table: BucketTable | UserTable) -> None:
     await site.commit(SetRateLimits(kind, name, parse_limit(table.limit_requests), parse_limit(table.limit_bytes)))

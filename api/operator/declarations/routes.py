@@ -29,11 +29,11 @@ def declarations_blueprint(meta: AccessMetadata, config: Config, sealer: Sealer,
     @described(returns=dict[str, Any])
     async def export_declaration() -> ResponseReturnValue:
         """Export the cluster's declaration as JSON, like `trilith export`, without secrets."""
-        from api.operator.declarations.export import export
+        from api.operator.declarations.export import export_cluster_declaration
         from api.operator.declarations.site import TargetCluster
 
         begin_request("admin:ExportDeclaration")
-        return jsonify(await export(TargetCluster(meta, config, sealer, root))), NO_STORE
+        return jsonify(await export_cluster_declaration(TargetCluster(meta, config, sealer, root))), NO_STORE
 
     @blueprint.post("/declaration")
     @described(body=dict[str, Any], returns=dict[str, Any])

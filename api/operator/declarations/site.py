@@ -115,7 +115,7 @@ class TargetCluster:
         document = str(text).replace(_ROOT_ACCOUNT_PLACEHOLDER, account_id(self.root))
         with suppress(*UNDECODABLE):  # leave invalid JSON to the policy parser, which reports the line
             document = msgspec.json.format(document, indent=-1)  # white space counts against the size limit
-        return await Accounts(self.meta, self.root).bind_policy(
+        return await Accounts(self.meta, self.root).bind_policy_to_principal_ids(
             await parse_new_policy(self.meta, document, kind, bucket), self.new_call()
         )
 
@@ -123,7 +123,7 @@ class TargetCluster:
         """Format a stored policy for a declaration file, with a placeholder for the id of the root account."""
         return stored and msgspec.json.format(stored).replace(account_id(self.root), _ROOT_ACCOUNT_PLACEHOLDER) + "\n"
 
-    async def format_bound_policy(self, policy: Policy, kind: Kind, holder: str) -> str:
+    async def format_policy_with_principals(self, policy: Policy, kind: Kind, holder: str) -> str:
         """Format a stored policy that has principals for a declaration file.
 
         If one of the principals was removed, the text ends in an empty line. It then differs from any declared policy,

@@ -3,7 +3,7 @@
 from api.core.events.notifications.definitions import display_url
 from api.core.events.notifications.schema import NewTarget, TargetChange
 from api.core.events.notifications.targets import Targets
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.operator.declarations.kinds import FieldGroup, Fields, ResourceKind
 from api.operator.declarations.schema import TargetTable
 from api.operator.declarations.site import TargetCluster
@@ -43,13 +43,13 @@ async def _create_target(site: TargetCluster, name: str, table: TargetTable) -> 
     await Targets(site.meta, site.sealer, probe_target_features).add(new, site.new_call())
 
 
-async def _read_block_writes(site: TargetCluster, name: str) -> Fields:
+async def _read_block_writes_setting(site: TargetCluster, name: str) -> Fields:
     return {"block_writes": (await site.read(GetTarget(name))).targets[0].blocks}
 
 
 async def _read_target_settings(site: TargetCluster, name: str) -> Fields:
     [target] = (await site.read(GetTarget(name))).targets
-    opened = unseal_destination(target, site.sealer)
+    opened = decrypt_target_destination(target, site.sealer)
     allowed = [one if one == ALL_ACCOUNTS else await site.account_name(one) for one in target.accounts]
     return {
         "url": display_url(target),
@@ -79,7 +79,7 @@ def _target_defaults(_site: TargetCluster, _name: str) -> Fields:
 
 
 _PARTS: list[FieldGroup[TargetTable]] = [
-    FieldGroup(_read_block_writes),
+    FieldGroup(_read_block_writes_setting),
     FieldGroup(_read_target_settings, _write_target_settings, only_given=True),
 ]
 

@@ -18,7 +18,7 @@ ROUND_S = 1.0
 called a round."""
 
 
-async def wait_until_busy(connections: Connections) -> float:
+async def wait_until_process_is_busy(connections: Connections) -> float:
     """Wait until several connections keep this process busy, and return the share of a core that it used.
 
     The wait uses no timer of its own.
@@ -28,5 +28,5 @@ async def wait_until_busy(connections: Connections) -> float:
         while trio.current_time() < began + ROUND_S:
             await connections.checked.park()
         share = (time.thread_time() - cpu_s) / (trio.current_time() - began)
-        if share >= BUSY_SHARE and connections.count_active() > 1 and not is_version_replaced():
+        if share >= BUSY_SHARE and connections.count_busy_connections() > 1 and not is_version_replaced():
             return share

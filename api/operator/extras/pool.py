@@ -14,9 +14,9 @@ from pathlib import Path
 
 import trio
 
-from api.core.data.worker_reports import decode_workers
+from api.core.data.worker_reports import decode_worker_report
 from api.operator.extras.counts import Counts, add_gauges
-from api.operator.extras.load import ROUND_S, wait_until_busy
+from api.operator.extras.load import ROUND_S, wait_until_process_is_busy
 from api.operator.extras.messages import (
     CONNECTIONS_PER_MESSAGE_MAX,
     FROM_OBJECT_PORT,
@@ -42,13 +42,13 @@ from api.runtime.workers.states import WorkerState, WorkerStates
 from cluster.config import FILE_NAME, ApiConfig, Config
 from cluster.identity import Credentials
 from cluster.installed import is_version_replaced
-from cluster.local.exits import ExitStatus, describe_exit
+from cluster.local.exits import ExitStatus, describe_process_exit
 from cluster.local.supervisor import role_command
 from cluster.log import get_logger
 from cluster.machine import is_memory_nearly_exhausted
 from cluster.memory import memory_budget
 from cluster.rpc.streams import Connection
-from cluster.tasks import cancel_after, open_unwrapping_nursery
+from cluster.tasks import cancel_after_unfrozen_time, open_unwrapping_nursery
 
 FAILURE_BACKOFF_S = 10.0
 """The backoff before another process is started after one has failed. It grows linearly with consecutive failures."""
@@ -139,20 +139,20 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         async with trio.open_nursery() as nursery:
             while True:
                 self._processes_max, demand = processes_max(self.config.limits, self._budget_bytes), ProcessDemand()
-                self._resize_and_rebalance(demand, cores, nursery)
+                self._resize_pool_and_balance_load(demand, cores, nursery)
                 while self._extras:
                     began, cpu_s = trio.current_time(), time.thread_time() + self._loop_cpu_s
                     await trio.sleep(ROUND_S)
                     cores = (time.thread_time() + self._loop_cpu_s - cpu_s) / (trio.current_time() - began)
-                    self._resize_and_rebalance(demand, cores, nursery)
+                    self._resize_pool_and_balance_load(demand, cores, nursery)
                 memory_budget.own_bytes = self._budget_bytes
-                cores = await wait_until_busy(self._connections)
+                cores = await wait_until_process_is_busy(self._connections)
 
     async def aclose(self) -> None:
         """Let the extra processes complete their open requests, and wait until they have exited."""
         self._paused_until = math.inf
         for extra in self._extras:
-            self._stop(extra)
+            self._stop_extra_process(extra)
         while self._extras:
             await self._extras[0].ended.wait()
 
@@ -182,8 +182,8 @@ class ExtraProcessPool(trio.abc.AsyncResource):
                 kept += run
         return kept
 
-    def _resize_and_rebalance(self, demand: ProcessDemand, cores: float, nursery: trio.Nursery) -> None:
-        self._active = self._connections.count_active()
+    def _resize_pool_and_balance_load(self, demand: ProcessDemand, cores: float, nursery: trio.Nursery) -> None:
+        self._active = self._connections.count_busy_connections()
         for extra in self._extras:
             extra.active = extra.report.active if extra.report else 0
             extra.silent_rounds += 1
@@ -197,7 +197,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         for _ in range(self._wanted - 1 - len(self._extras)):
             self._maybe_start_extra_process(nursery)
         for extra in running[self._wanted - 1 :]:
-            self._retire(extra)
+            self._retire_extra_process(extra)
         self._accepting = [extra for extra in running[: self._wanted - 1] if extra.report and extra.silent_rounds == 1]
         self._connections.surplus, *others = connections_to_shed(
             [self._active, *(extra.active for extra in self._accepting)]
@@ -205,7 +205,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         self._active -= int(self._connections.surplus)
         for extra, surplus in zip(self._accepting, others, strict=True):
             extra.surplus, extra.active, extra.empty_rounds = surplus, extra.active - surplus, 0
-        self._show_in_status()
+        self._add_extra_processes_to_status()
 
     def _maybe_start_extra_process(self, nursery: trio.Nursery) -> None:
         if trio.current_time() < self._paused_until or is_version_replaced():
@@ -214,21 +214,21 @@ class ExtraProcessPool(trio.abc.AsyncResource):
             memory_budget.own_bytes = budget_per_process(self._budget_bytes, self._processes_max)
             taken = {extra.number for extra in self._extras}
             self._extras.append(extra := _ExtraProcess(next(number for number in count(1) if number not in taken)))
-            nursery.start_soon(self._supervise, extra)
+            nursery.start_soon(self._supervise_extra_process, extra)
 
-    def _retire(self, extra: _ExtraProcess) -> None:
+    def _retire_extra_process(self, extra: _ExtraProcess) -> None:
         is_empty = extra.report is None or (extra.report.is_dispensable and extra.silent_rounds == 1)
         extra.surplus, extra.empty_rounds = math.inf, extra.empty_rounds + 1 if is_empty else 0
         if extra.empty_rounds >= _EMPTY_ROUNDS:
-            self._stop(extra)
+            self._stop_extra_process(extra)
 
-    def _stop(self, extra: _ExtraProcess) -> None:
+    def _stop_extra_process(self, extra: _ExtraProcess) -> None:
         extra.stopping.set()
         if extra.channel is not None:
             extra.channel.close()
         self._accepting = [other for other in self._accepting if other is not extra]
 
-    def _show_in_status(self) -> None:
+    def _add_extra_processes_to_status(self) -> None:
         """Add the extra processes' load, and their failing or stuck workers, to the status of this process."""
         ports = [extra.report.metrics.ports["object"] for extra in self._extras if extra.report]
         self.process.extras = [(port.requests, port.connections) for port in ports]
@@ -242,7 +242,7 @@ class ExtraProcessPool(trio.abc.AsyncResource):
             own.limited = sorted({*own.limited, *extra.workers.limited})
         own.states += self._published_workers
 
-    async def _supervise(self, extra: _ExtraProcess) -> None:
+    async def _supervise_extra_process(self, extra: _ExtraProcess) -> None:
         try:
             exit_status: ExitStatus = await self._run_process(extra)
         except OSError as error:
@@ -253,10 +253,12 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         else:
             self._failures += 1
             self._paused_until = max(self._paused_until, trio.current_time() + FAILURE_BACKOFF_S * self._failures)
-            _log.warning("extra_process_failed", extra=extra.number, reason=f"the process {describe_exit(exit_status)}")
+            _log.warning(
+                "extra_process_failed", extra=extra.number, reason=f"the process {describe_process_exit(exit_status)}"
+            )
             if extra.report:  # the failed process was already serving requests, so it may have accepted uploads
                 self.on_crash()
-        self._stop(extra)
+        self._stop_extra_process(extra)
         self._extras.remove(extra)
         extra.ended.set()
 
@@ -290,7 +292,9 @@ class ExtraProcessPool(trio.abc.AsyncResource):
 
     async def _kill_if_stop_times_out(self, extra: _ExtraProcess) -> None:
         await extra.stopping.wait()
-        await cancel_after(extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0)
+        await cancel_after_unfrozen_time(
+            extra.scope, _STOP_SHARE * self.config.timings.shutdown_s if extra.report else 0
+        )
 
     async def _handle_reports(self, extra: _ExtraProcess, link: Connection) -> None:
         given = self.config, self.node, self.credentials, self.cluster_key
@@ -298,13 +302,13 @@ class ExtraProcessPool(trio.abc.AsyncResource):
         await send(link, ExtraProcessSetup(*given, ports, up_s, memory_budget.own_bytes))
         while True:
             extra.report = report = await receive(link, ExtraProcessReport)
-            extra.workers, extra.silent_rounds = decode_workers(report.workers, trio.current_time()), 0
+            extra.workers, extra.silent_rounds = decode_worker_report(report.workers, trio.current_time()), 0
             self.counts.add(report.metrics)
             self._cpu_s += report.cpu_s
             self._loop_cpu_s += report.loop_cpu_s
             if proxy := extra.workers.unknown_proxy:
                 self.workers.unknown_proxy = proxy[0], trio.current_time()
             if report.is_terminated:
-                self._stop(extra)
+                self._stop_extra_process(extra)
             surplus, extra.surplus = extra.surplus, None
             await send(link, ReportReply(surplus, self.metrics() if report.wants_metrics else None))

@@ -44,7 +44,7 @@ async def run_restore(admin: Admin, request: BackupGet, key: str) -> Extracted:
         try:
             return work.start(request, key, command)
         except BlockingIOError:
-            if (started := work.read_latest_record()) is not None and _decode_request(started) == request:
+            if (started := work.read_latest_record()) is not None and _decode_restore_request(started) == request:
                 return started
             raise Refused(
                 "RestoreRunning", "another restore is already running on this host; wait for it, or stop it"
@@ -60,14 +60,14 @@ def latest_restore(config: Config) -> LatestRestore:
     work = BackgroundProcess(config, RESTORE)
     if (started := work.read_latest_record()) is None:
         return LatestRestore()
-    request, ended = _decode_request(started), work.read_result(started)
+    request, ended = _decode_restore_request(started), work.read_result(started)
     try:
         return LatestRestore(request, started.began_ms, ended is None, ended and _decode_result(ended, Extracted))
     except (Refused, Unavailable) as error:
         return LatestRestore(request, started.began_ms, error=error.message)
 
 
-def _decode_request(started: StartedProcess) -> BackupGet:
+def _decode_restore_request(started: StartedProcess) -> BackupGet:
     return msgspec.json.decode(started.request, type=BackupGet)
 
 

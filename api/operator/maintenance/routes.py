@@ -34,7 +34,7 @@ from api.operator.admin.schema import (
     ScheduleList,
 )
 from api.operator.maintenance.backups import latest_restore, list_backup_run, run_restore
-from api.operator.maintenance.slow_work import SlowWork
+from api.operator.maintenance.slow_work import SlowRequestRunner
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
@@ -46,7 +46,7 @@ def maintenance_blueprint(
     config: Config, meta: MetaClient, nodes: Nodes, status: Callable[[], Awaitable[StatusFacts]]
 ) -> Blueprint:
     """Return the routes for hosts, disks, checks and backups."""
-    blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowWork()
+    blueprint, admin, slow = Blueprint("maintenance", __name__), Admin(config, meta, nodes), SlowRequestRunner()
     changes_disk = partial(described, action="trilith:ManageDisks", returns=(DiskOutcome, LateFailure))
 
     @blueprint.get("/hosts")
@@ -61,7 +61,7 @@ def maintenance_blueprint(
     async def get_disks() -> ResponseReturnValue:
         """List all disks in use."""
         begin_request("trilith:ListDisks")
-        await nodes.polls.poll_all()
+        await nodes.polls.poll_skipped_daemons()
         return jsonify(await list_disks(meta, nodes)), NO_STORE
 
     @blueprint.post("/disks/<name:name>/set")
@@ -94,7 +94,7 @@ def maintenance_blueprint(
         """Compare the metadata with the replicas on the disks. A retry with the same Idempotency-Key joins that
         check."""
         call, body = begin_request("trilith:RunCheck"), await read_body(CheckRequest, config.limits)
-        await _authorize_again(admin, call)
+        await _reauthorize_request(admin, call)
         return slow.respond(partial(run_check, config, body, call.idempotency or call.trace_id))
 
     @blueprint.get("/checks")
@@ -118,11 +118,11 @@ def maintenance_blueprint(
         )
 
         async def work() -> DiskOutcome:
-            await nodes.polls.poll_all()
+            await nodes.polls.poll_skipped_daemons()
             left = (
                 _remaining_manual_steps(await status(), name) if isinstance(body, DiskRemoval) and not body.plan else ()
             )
-            done = await execute_disk_request(admin, name, body, lambda _plan: _authorize_again(admin, call))
+            done = await execute_disk_request(admin, name, body, lambda _plan: _reauthorize_request(admin, call))
             return replace(done, lines=done.lines + left)
 
         call.notes.action += "Plan" * body.plan
@@ -132,7 +132,7 @@ def maintenance_blueprint(
     return blueprint
 
 
-def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> None:
+def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowRequestRunner) -> None:
     config, listing_lock = admin.config, trio.Lock()
 
     @blueprint.get("/backups/schedules")
@@ -147,7 +147,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     async def list_backup() -> ResponseReturnValue:
         """List the runs of a full backup, and the buckets or one folder of a run."""
         call, body = begin_request("trilith:ListBackup"), await read_body(BackupLs, config.limits)
-        await _authorize_again(admin, call)
+        await _reauthorize_request(admin, call)
         return slow.respond(partial(list_backup_run, admin, listing_lock, body))
 
     @blueprint.post("/backups/get")
@@ -155,7 +155,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
     async def get_from_backup() -> ResponseReturnValue:
         """Restore a key, a prefix or a bucket from a full backup. A retry waits for the same restore."""
         call, body = begin_request("trilith:RestoreObjects"), await read_body(BackupGet, config.limits)
-        await _authorize_again(admin, call)
+        await _reauthorize_request(admin, call)
         return slow.respond(partial(run_restore, admin, body, call.idempotency or call.trace_id))
 
     @blueprint.get("/backups/get")
@@ -174,7 +174,7 @@ def _add_backup_routes(blueprint: Blueprint, admin: Admin, slow: SlowWork) -> No
         return "", 204
 
 
-async def _authorize_again(admin: Admin, call: Call) -> None:
+async def _reauthorize_request(admin: Admin, call: Call) -> None:
     """Authorize the request again, because its permission may have been revoked during the upload or the planning."""
     call.deadline = admin.meta.deadline()
     await call.authorization.reauthorize(call)

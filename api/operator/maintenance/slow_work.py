@@ -27,7 +27,7 @@ RUNNING_MAX = 4
 type Work = Callable[[], Awaitable[msgspec.Struct]]
 
 
-class SlowWork:
+class SlowRequestRunner:
     """Runs the long-running requests of one API process, and limits their number."""
 
     def __init__(self) -> None:
@@ -46,7 +46,7 @@ class SlowWork:
                 "SlowDown", f"{RUNNING_MAX} checks, restores or disk changes are already in progress; try again later"
             )
         self._running += 1
-        run = _RunningWork()
+        run = _RunningSlowRequest()
         try:
             async with trio.open_nursery() as nursery, aclosing(run.stream_body()) as pieces:
                 nursery.start_soon(run.run_work, work)
@@ -59,7 +59,7 @@ class SlowWork:
             raise run.error
 
 
-class _RunningWork:
+class _RunningSlowRequest:
     def __init__(self) -> None:
         self.error: TrilithError | None = None
         self._result: msgspec.Struct | None = None

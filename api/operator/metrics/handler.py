@@ -19,7 +19,7 @@ from api.core.access.bearer import parse_credentials
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import SiblingMetrics
-from api.operator.metrics.token import PREFIX, derived_tokens
+from api.operator.metrics.token import PREFIX, derive_metrics_tokens
 from api.operator.status.handler import StatusReader
 from api.operator.status.report import MetricTable
 from api.runtime.http.messages import Request
@@ -74,7 +74,7 @@ class Metrics:
         tokens = [self._read_token_file()]
         if given.startswith(PREFIX):
             with contextlib.suppress(Refused):  # `api.key_files` already logs a missing cluster key
-                tokens += derived_tokens(self._config)
+                tokens += derive_metrics_tokens(self._config)
         return any(token != "" and hmac.compare_digest(given.encode(), token.encode()) for token in tokens)
 
     def _read_token_file(self) -> str:
@@ -97,14 +97,14 @@ class Metrics:
         processes: dict[str, ProcessMetrics | None] = {}
 
         async def collect_process_metrics() -> None:
-            processes.update(await self._siblings.read_all())
+            processes.update(await self._siblings.read_metrics_of_all_processes())
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(collect_process_metrics)
             _, tables = await self._status.read_with_metrics()
-        return await trio.to_thread.run_sync(self._render, message.headers.get("accept", ""), processes, tables)
+        return await trio.to_thread.run_sync(self._render_metrics, message.headers.get("accept", ""), processes, tables)
 
-    def _render(
+    def _render_metrics(
         self, accept: str, processes: dict[str, ProcessMetrics | None], tables: list[MetricTable]
     ) -> tuple[bytes, str]:
         # Imported at the first scrape, because the import takes a third as long as the start of this process.

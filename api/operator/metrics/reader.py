@@ -32,7 +32,7 @@ def metrics_reader(
             version=version,
             requests=RequestMetrics.from_counters(counters),
             ports={port: _port_metrics(*parts) for port, parts in ports.items()},
-            buffers=BufferMetrics(buffers.lent_bytes, buffers.bytes_max, buffers.all_waiters),
+            buffers=BufferMetrics(buffers.lent_bytes, buffers.bytes_max, buffers.total_waiting_tasks),
             latencies_s={node.name: node.latency_s for node in nodes.status()},
             events=dict(events.counts),
             limited=[(*key, count) for key, count in rates.refused.items()],

@@ -35,7 +35,8 @@ _ACCEPT_PAUSE_S = 0.1
 """The pause before accepting connections again after the process ran out of file descriptors."""
 
 type ReadMetrics = Callable[[], Awaitable[dict[str, ProcessMetrics | None]]]
-"""A function that returns the metrics of all API processes by name, like `SiblingMetrics.read_all`."""
+"""A function that returns the metrics of all API processes by name, like
+`SiblingMetrics.read_metrics_of_all_processes`."""
 
 _log = get_logger("metrics")
 _encode = msgspec.msgpack.Encoder().encode
@@ -67,12 +68,12 @@ class SiblingMetrics:
                     except OSError:
                         await trio.sleep(_ACCEPT_PAUSE_S)
                         continue
-                    nursery.start_soon(self._serve, listener, sock)
+                    nursery.start_soon(self._send_metrics_to_sibling, listener, sock)
         except (TrilithError, OSError) as error:
             reason = error.message if isinstance(error, TrilithError) else str(error)
             _log.warning("metrics_not_shared", reason=reason)
 
-    async def _serve(self, listener: Listener, sock: socket.socket) -> None:
+    async def _send_metrics_to_sibling(self, listener: Listener, sock: socket.socket) -> None:
         try:
             with trio.move_on_after(TIMEOUT_S), closing(await listener.authenticate(sock)) as connection:
                 await connection.send_all(_encode(self.read()))
@@ -80,17 +81,17 @@ class SiblingMetrics:
         except BaseException as error:  # noqa: BLE001
             log_or_reraise_connection_error(error, expected=(TrilithError, trio.BrokenResourceError))
 
-    async def read_all(self) -> dict[str, ProcessMetrics | None]:
+    async def read_metrics_of_all_processes(self) -> dict[str, ProcessMetrics | None]:
         """Return the metrics of all API processes by name, starting with this one. Unresponsive processes map to
         None."""
         found: dict[str, ProcessMetrics | None] = {self._me.name: self.read()}
         async with trio.open_nursery() as nursery:
             for name in await self._sibling_names():
                 found[name] = None
-                nursery.start_soon(self._fetch, name, found)
+                nursery.start_soon(self._fetch_sibling_metrics, name, found)
         return found
 
-    async def _fetch(self, name: str, found: dict[str, ProcessMetrics | None]) -> None:
+    async def _fetch_sibling_metrics(self, name: str, found: dict[str, ProcessMetrics | None]) -> None:
         body = bytearray()
         with trio.move_on_after(TIMEOUT_S):
             try:

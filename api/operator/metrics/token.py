@@ -19,7 +19,7 @@ A token without this prefix was set by an administrator or is random, and must n
 _CONTEXT = "trilith 2026 metrics token v1"
 
 
-def derived_tokens(config: Config) -> list[str]:
+def derive_metrics_tokens(config: Config) -> list[str]:
     """Derive a metrics token from each cluster key, starting with the current key. Blocks; call it in a thread.
 
     Raises Refused (NoClusterKey) if the key file cannot be read.

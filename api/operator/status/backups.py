@@ -71,11 +71,11 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             sent = f": {human_bytes(run.progress.sent_bytes)} sent" if run.progress.sent_bytes else ""
             report.add("fact", f"a backup to {record.destination} is running on {run.host}{sent}")
         if record.good is not None and (record.good.revision == newest or record.schedule is not None):
-            _report_last_successful(
+            _report_last_successful_backup(
                 record.destination, record.good, None if space.paused else record.schedule, host, report
             )
         if not space.paused:
-            _report_failed_or_overdue(record, newest, found.now_ms, host, report)
+            _report_failed_or_overdue_backup(record, newest, found.now_ms, host, report)
 
 
 def host_with_backup(survey: StatusInputs, good: BackupRun | None) -> str | None:
@@ -103,7 +103,7 @@ def _build_backup_status(record: BackupRecord, now_ms: int) -> BackupFacts:
     return facts
 
 
-def _report_last_successful(
+def _report_last_successful_backup(
     destination: str, run: BackupRun, schedule: BackupSchedule | None, host: str | None, report: SectionReport
 ) -> None:
     severity: Severity = "degraded" if schedule else "advice"
@@ -125,7 +125,7 @@ def _report_last_successful(
         report.add(severity, text, "backup", "add", destination, "--full", host=host, since_ms=run.ended_ms)
 
 
-def _report_failed_or_overdue(
+def _report_failed_or_overdue_backup(
     record: BackupRecord, newest: int, now_ms: int, host: str | None, report: SectionReport
 ) -> None:
     """Report a backup that has failed or is overdue.

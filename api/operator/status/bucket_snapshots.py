@@ -42,7 +42,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     now_ms = int(time.time() * 1000)
     survey.facts.past = facts = summarize_snapshots(buckets, now_ms)
     for one in buckets:
-        if (late_s := _overdue_s(one, now_ms)) >= LATE_S:
+        if (late_s := _snapshot_overdue_s(one, now_ms)) >= LATE_S:
             report.add_stalled(
                 f"a scheduled snapshot of {one.bucket.name} is {human_seconds(late_s)} late", one.next_ms
             )
@@ -56,8 +56,8 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 def summarize_snapshots(buckets: Sequence[SnapshotSummary], now_ms: int) -> PastFacts:
     """Return the totals of snapshots and histories over all buckets."""
     largest = max(buckets, key=lambda one: one.kept.bytes, default=None)
-    latest = max(buckets, key=lambda one: _overdue_s(one, now_ms), default=None)
-    late_s = 0 if latest is None else _overdue_s(latest, now_ms)
+    latest = max(buckets, key=lambda one: _snapshot_overdue_s(one, now_ms), default=None)
+    late_s = 0 if latest is None else _snapshot_overdue_s(latest, now_ms)
     return PastFacts(
         buckets=len(buckets),
         snapshots=sum(one.snapshots for one in buckets),
@@ -71,5 +71,5 @@ def summarize_snapshots(buckets: Sequence[SnapshotSummary], now_ms: int) -> Past
     )
 
 
-def _overdue_s(bucket: SnapshotSummary, now_ms: int) -> int:
+def _snapshot_overdue_s(bucket: SnapshotSummary, now_ms: int) -> int:
     return 0 if bucket.next_ms is None else max(0, now_ms - bucket.next_ms) // 1000

@@ -21,7 +21,7 @@ DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
 
 
-def fold_consequences(survey: StatusInputs, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
+def merge_findings_by_root_cause(survey: StatusInputs, noted: Sequence[ClassifiedFinding]) -> list[Finding]:
     """Return the status findings (reported problems), with each consequence of a failure moved into the details of the
     finding for that failure."""
     causes = sorted((one for one in noted if one.cause is not None), key=lambda one: one.finding.progress)
@@ -70,7 +70,11 @@ def _merge_into_cause(
     details = [one.text.partition(". ")[0] for one in effects]
     if not finding.progress and len(cause.nodes) > 1:
         details.append(f"the affected processes are {join_names([*cause.nodes])}")
-    verdict = _describe_drive_tolerance(survey) if finding.progress else _describe_impact(survey, is_blocked=is_blocked)
+    verdict = (
+        _describe_drive_loss_tolerance(survey)
+        if finding.progress
+        else _describe_client_and_data_impact(survey, is_blocked=is_blocked)
+    )
     return replace(
         finding,
         severity="unavailable" if any(one.severity == "unavailable" for one in effects) else finding.severity,
@@ -80,7 +84,7 @@ def _merge_into_cause(
     )
 
 
-def _describe_impact(survey: StatusInputs, *, is_blocked: bool) -> str:
+def _describe_client_and_data_impact(survey: StatusInputs, *, is_blocked: bool) -> str:
     """Return a sentence that states whether clients are served, and whether data is at risk."""
     facts, under_replicated = survey.facts, survey.facts.under_replicated
     if survey.space is None:
@@ -96,7 +100,7 @@ def _describe_impact(survey: StatusInputs, *, is_blocked: bool) -> str:
     return f"{service}, and no data is at risk"
 
 
-def _describe_drive_tolerance(survey: StatusInputs) -> str:
+def _describe_drive_loss_tolerance(survey: StatusInputs) -> str:
     """Return a sentence that states whether a server can tolerate the loss of a drive while its drives are changing.
 
     The loss is tolerated if all members vote, all disks work, and all chunks have the replicas of the final layout. The

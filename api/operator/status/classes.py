@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 
-from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_coded_bytes
+from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_erasure_coded_bytes
 from api.core.data.write_targets import too_few_disks_error
 from api.operator.schema import ClassFacts
 from api.operator.status.report import SectionReport, StatusInputs
@@ -70,7 +70,7 @@ def _build_class_status(
     own = [status for status in statuses if status.disk_id in disks]
     disk_capacity, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
     if isinstance(scheme, ErasureCoded):
-        text, usable = f"{scheme.k}+{scheme.m}", usable_coded_bytes(space.disks, statuses, scheme, reserve)
+        text, usable = f"{scheme.k}+{scheme.m}", usable_erasure_coded_bytes(space.disks, statuses, scheme, reserve)
         survives = min(scheme.m, len(disks) - scheme.k)
     else:
         text = plural(scheme.n, "copy", "copies")

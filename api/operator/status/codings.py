@@ -7,21 +7,21 @@ import trio
 
 from api.core.data.coding.bucket_schemes import (
     disk_bytes_per_byte,
-    has_explicit_scheme,
-    parse_scheme,
-    schemes_in_use,
+    has_owner_chosen_scheme,
+    parse_storage_scheme,
+    storage_schemes_in_use,
     tolerated_disk_losses,
 )
 from api.core.data.coding.placement import unsupported_coding_reason
-from api.core.data.layout import usable_coded_bytes
+from api.core.data.layout import usable_erasure_coded_bytes
 from api.operator.schema import CodingFacts
 from api.operator.status.repair import repair_command
 from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.local.server_layout import (
     ServerLayout,
-    configured_scheme,
-    default_scheme_for,
+    configured_redundancy_scheme,
+    default_redundancy_for_drives,
     parity_fragments_of,
     read_layout,
 )
@@ -57,14 +57,14 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         is_progress = not repair and all(one.state == "ok" for one in survey.facts.chunkds)
         report.add("degraded", text, *repair, passing=True, progress=is_progress, is_effect=True)
     survey.facts.bucket_copies = sorted(
-        {scheme_for_part(scheme, 0).disks for scheme in await survey.read_once(read_schemes)}
+        {scheme_for_part(scheme, 0).disks for scheme in await survey.read_once_per_poll(read_redundancy_schemes_in_use)}
     )
     layout = read_layout(survey.config) if is_work_folder(survey.config.base) else ServerLayout()
-    if layout.has_automatic_scheme(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
-        await _advise_coding(survey, space, layout.drives, report)
+    if layout.has_automatic_redundancy(survey.config) and not layout.is_changing and len(survey.facts.hosts) == 1:
+        await _recommend_erasure_coding(survey, space, layout.drives, report)
     reserve, codings = survey.config.limits.disk_reserve_bytes, survey.facts.codings
-    used = await read_codings(survey)
-    default = parse_scheme(survey.config.coded) if "+" in survey.config.coded else None
+    used = await read_erasure_schemes_in_use(survey)
+    default = parse_storage_scheme(survey.config.coded) if "+" in survey.config.coded else None
     if (
         isinstance(default, ErasureCoded)
         and default not in used
@@ -78,31 +78,33 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             text = f"too few disks for {buckets if names else 'objects that are waiting to be rewritten'}: {reason}"
             report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
         usable = (
-            usable_coded_bytes(space.disks, survey.statuses, scheme, reserve) if names or scheme == default else None
+            usable_erasure_coded_bytes(space.disks, survey.statuses, scheme, reserve)
+            if names or scheme == default
+            else None
         )
         codings.append(CodingFacts(scheme.k, scheme.m, len(names), carried=reason is None, usable_bytes=usable))
     report.tables.append((("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in codings]))
 
 
-async def _advise_coding(survey: StatusInputs, space: SpaceInfo, drives: int, report: SectionReport) -> None:
+async def _recommend_erasure_coding(survey: StatusInputs, space: SpaceInfo, drives: int, report: SectionReport) -> None:
     """Recommend the erasure coding that a new server with this number of `drives` would use.
 
     The advice is for buckets that would need less space with it, and would survive as many failures. A bucket whose
     owner has set its scheme explicitly gets no advice.
     """
-    current = configured_scheme(survey.config)
-    coding = parse_scheme(wanted := default_scheme_for(drives, parity_fragments_of(current)))
+    current = configured_redundancy_scheme(survey.config)
+    coding = parse_storage_scheme(wanted := default_redundancy_for_drives(drives, parity_fragments_of(current)))
     if not isinstance(coding, ErasureCoded) or unsupported_coding_reason(coding, space.disks):
         return
     larger = (
         name
-        for scheme, names in (await survey.read_once(read_schemes)).items()
+        for scheme, names in (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).items()
         if disk_bytes_per_byte(scheme) > disk_bytes_per_byte(coding) and tolerated_disk_losses(scheme) <= coding.m
         for name in names
     )
     gain = f"would take only {disk_bytes_per_byte(coding):.3g} times their size with erasure coding {wanted}"
     if names := [
-        name for name in islice(larger, ADVISED_BUCKETS_MAX) if not await has_explicit_scheme(survey.calls, name)
+        name for name in islice(larger, ADVISED_BUCKETS_MAX) if not await has_owner_chosen_scheme(survey.calls, name)
     ]:
         text = f"the large objects in {join_names(names)} {gain}{'; convert each bucket like this' * (len(names) > 1)}"
         report.add("advice", text, "bucket", "set", names[0], "--coded", wanted)
@@ -110,16 +112,20 @@ async def _advise_coding(survey: StatusInputs, space: SpaceInfo, drives: int, re
         report.add("advice", f"the large objects in new buckets {gain}", "settings", "set", f"coded={wanted}")
 
 
-async def read_codings(survey: StatusInputs) -> dict[ErasureCoded, list[str]]:
+async def read_erasure_schemes_in_use(survey: StatusInputs) -> dict[ErasureCoded, list[str]]:
     """Return each erasure coding scheme in use with the names of its buckets, the fewest fragments first."""
-    coded = {by: names for by, names in (await survey.read_once(read_schemes)).items() if isinstance(by, ErasureCoded)}
+    coded = {
+        by: names
+        for by, names in (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).items()
+        if isinstance(by, ErasureCoded)
+    }
     return dict(sorted(coded.items(), key=lambda item: (item[0].disks, item[0].m)))
 
 
-async def read_schemes(survey: StatusInputs) -> dict[Scheme, list[str]]:
+async def read_redundancy_schemes_in_use(survey: StatusInputs) -> dict[Scheme, list[str]]:
     """Return each scheme in use with the names of its buckets. The result is cached (`CACHE_S_PER_BUCKET`)."""
     fresh_until, names = survey.memory.schemes
     if trio.current_time() >= fresh_until:
-        names = await schemes_in_use(survey.calls)
+        names = await storage_schemes_in_use(survey.calls)
         survey.memory.schemes = trio.current_time() + CACHE_S_PER_BUCKET * sum(map(len, names.values())), names
     return names

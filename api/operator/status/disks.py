@@ -8,10 +8,16 @@ import trio
 
 from api.core.data.layout import natural_sort_key
 from api.core.data.nodes import Nodes, NodeState
-from api.core.data.space import disks_in_use, disks_missing_after_restore, host_of_disk, is_absent, was_removed
+from api.core.data.space import (
+    disks_in_use,
+    disks_missing_after_restore,
+    host_of_disk,
+    is_disk_down_too_long,
+    was_removed,
+)
 from api.operator.schema import BacklogFacts, ChunkdFacts, Severity
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, SectionReport, StatusInputs, StatusPollState, join_names
+from api.operator.status.report import RootCause, SectionReport, StatusInputs, StatusPollState, join_names
 from api.runtime.http.counters import MetricDefinition
 from chunkd.protocol.messages import NodeStatus, VerifierStatus
 from cluster.config import MISSING_FOLDER, ChunkdConfig, Config, parse_address
@@ -128,8 +134,8 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     }
     for disk in disks:
         if disk.state != "ok" and disk.name not in covered:
-            _report_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
-        if disk.loading and report.is_failing("loading", disk.name, age_s=0):
+            _report_disk_fault(survey, disk, report, writes_fail=lack is not None and lack[0] == "unavailable")
+        if disk.loading and report.is_work_failing_persistently("loading", disk.name, age_s=0):
             report.add("advice", f"{disk.name} is still loading the list of its chunks", host=disk.host, node=disk.name)
     for name, steward in sorted(survey.workers.removed_disks.items()):
         if all(disk.name != name for disk in disks):  # the disk may have been added again since the steward's report
@@ -150,16 +156,16 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
     report_scrub(survey, report)
 
 
-def _report_fault(survey: StatusInputs, disk: ChunkdFacts, report: SectionReport, *, writes_fail: bool) -> None:
+def _report_disk_fault(survey: StatusInputs, disk: ChunkdFacts, report: SectionReport, *, writes_fail: bool) -> None:
     name, add = disk.name, partial(report.add, "degraded", host=disk.host, node=disk.name, since_ms=disk.down_since_ms)
     details = (disk.reason and f": {disk.reason}") + "; its replicas are being recreated on other disks" * disk.absent
     # With a single disk, there is no other replica from which to refill a replacement disk.
     is_only = len(survey.facts.chunkds) == 1
     force = ["--force"] * writes_fail  # without --force, the commands refuse because too few disks would be left
-    members = _failed_members(survey, disk) if disk.reason else []
+    members = _failed_members_on_drive(survey, disk) if disk.reason else []
     location = (disk.folder or name) + f" on {disk.host}" * (len(survey.facts.hosts) > 1 and bool(disk.host))
 
-    cause = partial(Cause, name, [name, *members])
+    cause = partial(RootCause, name, [name, *members])
     match disk.state:
         case "failed" if is_only or members or _supervisor_locks_drives(survey):
             if_lost = "restore a backup" if is_only else "mount an empty one"
@@ -208,10 +214,10 @@ def _disks_added_since_full(survey: StatusInputs, full: ChunkdFacts, report: Sec
     other_zones = {one.zone for one in disks if one.name in earlier} - {full.zone}
     added = [one.name for one in disks if one.name not in earlier and one.state == "ok" and one.zone not in other_zones]
     moved = survey.space.repair.made if survey.space and survey.space.repair else 0
-    return [] if added and report.is_stalled("relieved", full.name, moved, *added) else added
+    return [] if added and report.is_work_stalled("relieved", full.name, moved, *added) else added
 
 
-def _failed_members(survey: StatusInputs, disk: ChunkdFacts) -> list[str]:
+def _failed_members_on_drive(survey: StatusInputs, disk: ChunkdFacts) -> list[str]:
     """Return the members on the disk's drive that also reject writes. They prevent unmounting that drive."""
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
@@ -319,7 +325,7 @@ def build_chunkd_status(node: NodeState, space: SpaceInfo | None, config: Config
         bad=0 if status is None else status.bad_count,
         weight=0 if disk is None else disk.weight,
         down_since_ms=None if disk is None else disk.down_since_ms,
-        absent=disk is not None and is_absent(disk, now_ms, config.timings.absent_after_s),
+        absent=disk is not None and is_disk_down_too_long(disk, now_ms, config.timings.absent_after_s),
         is_draining=disk is not None and disk.state == "draining",
         draining=None if repair is None else repair.draining.get(node.disk_id),
         latency_ms=round(1000 * node.latency_s, 2),

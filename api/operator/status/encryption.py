@@ -5,13 +5,13 @@ import time
 import trio
 
 from api.core.data.layout import HardwareLayout
-from api.core.kms.problems import KeyStates, expiry_warning
-from api.core.kms.registry import read_keys
+from api.core.kms.problems import NamedKeyHealth, credentials_expiry_warning
+from api.core.kms.registry import read_named_keys
 from api.operator.schema import EncryptionFacts
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 from cluster.work_folder import is_work_folder
 from metaraft.protocol.model import SpaceInfo
 
@@ -34,38 +34,40 @@ _ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the named keys, and those that this process cannot use."""
-    found, file = await read_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
+    found, file = await read_named_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]
-    drive = (await trio.to_thread.run_sync(volume_of, file)).drive if keys else ""
+    drive = (await trio.to_thread.run_sync(volume_of_folder, file)).drive if keys else ""
     drives = {
         *survey.memory.drives.values(),
         *(site.drive for site in HardwareLayout.from_registered_disks(space, survey.nodes).sites),
     }
-    unreadable = sum(one.unreadable_count for one in found)
+    unreadable = sum(one.unreadable_object_count for one in found)
     states = await survey.keys.check_keys(found)
     survey.facts.encryption = facts = EncryptionFacts(
         keys=len(keys),
         disabled=sum(not key.enabled for key in keys),
         encrypted=sum(use.total for one in found for use in one.uses) - unreadable,
-        outdated=sum(one.outdated_count for one in found),
+        outdated=sum(one.outdated_key_use_count for one in found),
         unreadable=unreadable,
         problems=states.problems,
         cluster_key_on_data_drive=is_in_each_folder or (bool(drive) and drive in drives),
     )
     for name, problem in facts.problems.items():
         report.add("degraded", f"the key {name} cannot be used: {problem}", "kms", "list")
-    if (due := sum(one.outdated_count for one in found if one.key and one.key.enabled)) and report.is_stalled(due):
+    if (
+        due := sum(one.outdated_key_use_count for one in found if one.key and one.key.enabled)
+    ) and report.is_work_stalled(due):
         report.add_stalled(f"rewrapping after a key rotation is making no progress, with {plural(due, 'object')} left")
-    _report_vault(states, report)
+    _report_vault_status(states, report)
     _report_summary_and_advice(facts, report)
     report.add_metrics(_ENCRYPTION, [facts])
 
 
-def _report_vault(states: KeyStates, report: SectionReport) -> None:
+def _report_vault_status(states: NamedKeyHealth, report: SectionReport) -> None:
     for name, expiry in states.expiries.items():
         is_near = expiry.at_s is not None and expiry.at_s < time.time() + CREDENTIAL_EXPIRY_WARNING_S
-        report.add("degraded" if is_near else "advice", expiry_warning(name, expiry), "kms", "list")
+        report.add("degraded" if is_near else "advice", credentials_expiry_warning(name, expiry), "kms", "list")
     if states.unprobed:
         report.add("advice", f"not checked yet: {plural(states.unprobed, 'key')} in Vault", "status")
 

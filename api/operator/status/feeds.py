@@ -28,7 +28,7 @@ _FEEDS: tuple[MetricDefinition[FeedFacts], ...] = (
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the size of all change feeds, and the buckets that reject writes because their feed is full."""
-    feeds = await survey.read_once(all_feeds)
+    feeds = await survey.read_once_per_poll(read_all_change_feeds)
     survey.facts.feeds = facts = FeedFacts(
         buckets=sum(state.feed.state == "on" for state in feeds),
         bytes=sum(state.stored.bytes for state in feeds),
@@ -47,6 +47,6 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     report.add_metrics(_FEEDS, [facts])
 
 
-async def all_feeds(survey: StatusInputs) -> list[FeedState]:
+async def read_all_change_feeds(survey: StatusInputs) -> list[FeedState]:
     """Read all change feeds with their subscriptions."""
     return await read_feeds(survey.calls)

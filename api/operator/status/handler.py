@@ -15,7 +15,7 @@ import trio
 from msgspec.structs import asdict
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.core.data.layout import group_by, responding_capacity
+from api.core.data.layout import capacity_of_responding_disks, group_by
 from api.core.data.nodes import Nodes
 from api.core.data.space import METADATA_SHARE
 from api.core.data.worker_reports import read_workers
@@ -61,7 +61,7 @@ from api.operator.status import (
     takeover,
     workers,
 )
-from api.operator.status.causes import DRIVE_LOSS_NOT_TOLERATED_YET, fold_consequences
+from api.operator.status.causes import DRIVE_LOSS_NOT_TOLERATED_YET, merge_findings_by_root_cause
 from api.operator.status.growth import report_growth
 from api.operator.status.report import MetricTable, SectionReport, StatusInputs, StatusPollState
 from api.runtime.http.counters import MetricDefinition
@@ -196,7 +196,7 @@ class StatusReader:
     async def poll(self) -> StatusFacts:
         """Return the status like `read`, and also sample the resource pressure and the growth. For periodic polling."""
         self._nodes.workers.pressure = self._pressure.read()
-        await self._growth.maybe_sample(facts := await self.read())
+        await self._growth.sample_space_usage_if_due(facts := await self.read())
         return facts
 
     def can_skip_poll(self) -> bool:
@@ -208,7 +208,7 @@ class StatusReader:
         return not (self._is_timing or self._nodes.workers.joining)
 
     @property
-    def has_caught_up(self) -> bool:
+    def has_recovered_since_start(self) -> bool:
         """Whether any status poll has found that the cluster has fully recovered since this host started."""
         return self._memory.has_caught_up
 
@@ -231,7 +231,7 @@ class StatusReader:
         known = {name: report for name, report in reports.items() if name not in causes}
         self._seen |= {name: report.seen for name, report in known.items()}
         self._is_timing = any(report.is_timing for report in reports.values())
-        findings = fold_consequences(survey, [one for report in known.values() for one in report.classified])
+        findings = merge_findings_by_root_cause(survey, [one for report in known.values() for one in report.classified])
         _add_findings_and_derive_state(facts, findings)
         facts.backlogs = [one for report in known.values() for one in report.backlogs]
         overall.add_metrics(_BACKLOGS, facts.backlogs, work="work")
@@ -247,7 +247,7 @@ class StatusReader:
             *(table for report in known.values() for table in report.tables),
         ]
 
-    async def collect_for_stop_check(self) -> StatusInputs:
+    async def collect_inputs_for_host_stop(self) -> StatusInputs:
         """Collect the state of all nodes, and read only the status sections needed to decide whether a host can be
         stopped safely."""
         survey = await self.collect_status_inputs()
@@ -259,10 +259,10 @@ class StatusReader:
         """Collect the reports of all nodes, without reading any section of the status."""
         config, meta, nodes, memory = self._config, self._meta, self._nodes, self._memory
         pems = await trio.to_thread.run_sync(certificates.load_certificates, config)
-        address = await hosts.check_own_address(config, memory)
+        address = await hosts.check_this_host_address(config, memory)
         await hosts.reload_autojoin_hosts(memory)
-        nodes.workers.joining = nodes.workers.joining and hosts.joining_address(config)
-        await nodes.polls.poll_all()
+        nodes.workers.joining = nodes.workers.joining and hosts.host_address_while_joining(config)
+        await nodes.polls.poll_skipped_daemons()
         reported, statuses = await read_workers(nodes), await meta.status()
         memory.drives |= {one.slot: one.drive for one in statuses if one.role != "unreachable"}
         leader = max((one for one in statuses if one.role == "leader"), key=lambda one: one.term, default=None)
@@ -298,11 +298,11 @@ class StatusReader:
             level_max=0 if leader is None else leader.level_max,
             under_replicated=UnderReplicatedFacts(None, 0, at_least=True),  # unknown until the replicas section is read
             services=services.list_services(config, self._process.name, polled),
-            capacity=responding_capacity(nodes),
+            capacity=capacity_of_responding_disks(nodes),
             copies=config.copies,
         )
-        services.infer_own_host(facts, {node.name for node in nodes.up() if node.on_this_host})
-        facts.hosts = hosts.group_nodes_by_host(facts, config.home, partial(responding_capacity, nodes))
+        services.infer_host_of_this_process(facts, {node.name for node in nodes.up() if node.on_this_host})
+        facts.hosts = hosts.group_nodes_by_host(facts, config.home, partial(capacity_of_responding_disks, nodes))
         for host in facts.hosts:
             host.folder = config.home if len(facts.hosts) == 1 else memory.folders.get((host.name, ""), "")
         calls = MetaCalls(meta, until=trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s)
@@ -352,7 +352,7 @@ async def _read_sections(
         reports[name].classified.clear()
         reports[name].seen.clear()
     if (own := survey.facts.own_host) and not survey.nodes.workers.joining:
-        survey.memory.has_caught_up |= not stopping.why_catching_up(survey, own)
+        survey.memory.has_caught_up |= not stopping.why_cluster_has_not_recovered(survey, own)
     return causes
 
 

@@ -32,7 +32,7 @@ class StatusHealthChecks:
         self._status_lock = trio.Lock()
         self._cached_problems: tuple[float, str | None] = float("-inf"), None
 
-    async def why_not_ok(self) -> str | None:
+    async def why_cluster_is_not_ok(self) -> str | None:
         """Return the cluster state and the names of the sections with problems, or None if the state is `ok`.
 
         The findings themselves are omitted, because they may contain bucket names, and the request is unauthenticated.
@@ -44,20 +44,20 @@ class StatusHealthChecks:
                 self._cached_problems = trio.current_time(), f"{facts.state}: {subjects}" if subjects else None
             return self._cached_problems[1]
 
-    async def may_stop(self) -> bool:
+    async def can_host_stop_safely(self) -> bool:
         """Return whether this host can be stopped without affecting clients or endangering data."""
         survey = await self._collect_fresh_node_states()
         host = survey.facts.own_host
         return host is not None and not stopping.why_host_is_needed(survey, host)
 
-    async def why_catching_up(self) -> str | None:
+    async def why_host_is_not_caught_up(self) -> str | None:
         """Return the reason why this host must not count as ready yet although it can serve, or None.
 
         Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered from
         its absence. A host that has caught up once always passes, or else a later failure would take two hosts out of
         service.
         """
-        if self._status.has_caught_up:
+        if self._status.has_recovered_since_start:
             return None
         if os.path.exists(self._joining):  # noqa: ASYNC240 - the directory is cached, so this does not block
             return "this host is joining the cluster"
@@ -66,7 +66,9 @@ class StatusHealthChecks:
             survey = await self._collect_fresh_node_states()
             if (host := survey.facts.own_host) is None:
                 return "no disk of this host responds"
-            if (reason := stopping.why_catching_up(survey, host)) and stopping.has_started_last(survey, host):
+            if (reason := stopping.why_cluster_has_not_recovered(survey, host)) and stopping.is_last_host_started(
+                survey, host
+            ):
                 return reason
         return None
 
@@ -81,5 +83,5 @@ class StatusHealthChecks:
             if self._surveyed is None or self._surveyed_at <= called_at:
                 await trio.sleep_until(self._surveyed_at + CACHE_S)
                 self._surveyed, self._surveyed_at = None, trio.current_time()
-                self._surveyed = await self._status.collect_for_stop_check()
+                self._surveyed = await self._status.collect_inputs_for_host_stop()
             return self._surveyed

@@ -19,10 +19,10 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     facts = survey.facts
     if len(facts.hosts) > 1 or len(own_peer_check(survey.config).current_registry().recipients) > 1:
         names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
-        report_hosts(await read_sync_state(reload_config(survey.config), survey.meta), names, report)
+        report_out_of_sync_hosts(await read_sync_state(reload_config(survey.config), survey.meta), names, report)
 
 
-def report_hosts(synced: SyncState | None, nodes: Collection[str], report: SectionReport) -> None:
+def report_out_of_sync_hosts(synced: SyncState | None, nodes: Collection[str], report: SectionReport) -> None:
     """Report each host whose keys or shared files are out of date.
 
     `nodes` are the names of the cluster's processes. `synced` is None below feature level 3.
@@ -42,7 +42,7 @@ def report_hosts(synced: SyncState | None, nodes: Collection[str], report: Secti
         if state.problem:
             add("degraded", f"{host} cannot apply the {state.problem}", "settings", "list")
         elif lacking := ", ".join(sorted(name for name, hosts in late.items() if host in hosts)):
-            severity: Severity = "degraded" if report.is_failing(host, lacking, age_s=0) else "advice"
+            severity: Severity = "degraded" if report.is_work_failing_persistently(host, lacking, age_s=0) else "advice"
             add(
                 severity,
                 f"{host} has not received the current {lacking}; it will be updated when it is running",

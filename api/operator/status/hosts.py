@@ -11,7 +11,7 @@ import trio
 
 from api.core.data.layout import natural_sort_key
 from api.operator.schema import HostFacts, StatusFacts
-from api.operator.status.report import STARTING_S, AddressCheck, Cause, SectionReport, StatusInputs, StatusPollState
+from api.operator.status.report import STARTING_S, AddressCheck, RootCause, SectionReport, StatusInputs, StatusPollState
 from api.steward.host_sync.registration import own_peer_check
 from cluster.config import Address, Config, TcpAddress
 from cluster.errors import UNDECODABLE, Refused
@@ -30,7 +30,7 @@ _NODES_START_S = 20.0
 """The time after the start of a host's API processes within which its other nodes are expected to be up."""
 
 
-async def check_own_address(config: Config, memory: StatusPollState) -> AddressCheck:
+async def check_this_host_address(config: Config, memory: StatusPollState) -> AddressCheck:
     """Check whether this host has lost or changed its address. Reports no problem if the check fails or times out."""
 
     def inspect_address() -> AddressCheck:
@@ -71,7 +71,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
         if is_joining or host.state == "down":
             survey.covered.update(host.members, host.disks, host.services)
         if is_joining:
-            _report_joining(host.name, report)
+            _report_joining_host(host.name, report)
             host.remedy = ""
         elif host.name in foreign:
             report.add("degraded", other_cluster_advice(host.name), host=host.name)
@@ -91,11 +91,11 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
                 host=host.name,
                 since_ms=since_ms,
                 passing=host.name in survey.restarting,
-                cause=Cause(host.name, (*host.members, *host.disks, *host.services), remedy, host.name),
+                cause=RootCause(host.name, (*host.members, *host.disks, *host.services), remedy, host.name),
             )
 
 
-def _report_joining(host: str, report: SectionReport) -> None:
+def _report_joining_host(host: str, report: SectionReport) -> None:
     text = f"the host {host} is joining; if the join command has exited, run it again"
     report.add("degraded", text, host=host, passing=True)
 
@@ -103,7 +103,7 @@ def _report_joining(host: str, report: SectionReport) -> None:
 def _report_autojoin_hosts(survey: StatusInputs, report: SectionReport) -> None:
     """Report the hosts in autojoin's list that have not joined, or are still joining. Removed hosts are skipped."""
     # Report an error only if it persists: autojoin's list of hosts may have been read while it was being written.
-    if (error := survey.memory.listing_error) and report.is_failing("listing", age_s=0):
+    if (error := survey.memory.listing_error) and report.is_work_failing_persistently("listing", age_s=0):
         report.add("degraded", f"this host cannot let other hosts join: {error}")
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
     if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may use other names for the listed hosts
@@ -113,14 +113,14 @@ def _report_autojoin_hosts(survey: StatusInputs, report: SectionReport) -> None:
     for name in listed:
         if name in survey.workers.joining:
             if states.get(name, "up") == "up":  # `read` reports the joining hosts that are not up
-                _report_joining(name, report)
+                _report_joining_host(name, report)
         elif name not in known:
             start = "Start autojoin there, and check its output for what it is waiting for"
             text = f"the host {name} has not joined. {start}, or remove it from --hosts on the host that reports this"
             report.add("degraded", text, host=name, passing=True)
 
 
-def describe_down(host: HostFacts) -> str:
+def describe_down_host(host: HostFacts) -> str:
     """Return a message that says that a host is down, and what to do about it."""
     return f"the host {host.name} is down. {_host_down_remedy(host)}"
 
@@ -130,7 +130,7 @@ def _host_down_remedy(host: HostFacts, how: str = "") -> str:
     return f"Start the machine, and Trilith on it{how}{replace * bool(host.remedy)}"
 
 
-def joining_address(config: Config) -> str:
+def host_address_while_joining(config: Config) -> str:
     """Return the address of this host while it is joining the cluster, and otherwise the empty string."""
     with suppress(OSError, KeyError, *UNDECODABLE):
         return str(msgspec.json.decode(Path(config.base, JOINING_FILE).read_bytes())["address"])

@@ -42,7 +42,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     if due and not space.paused:
         listed = sum(one.running.objects for one in due if one.running)
         text = f"generating {plural(len(due), 'inventory report')}: {plural(listed, 'object')} listed"
-        if report.is_stalled(*(one.running for one in due)):
+        if report.is_work_stalled(*(one.running for one in due)):
             report.add_stalled(f"{text}; the work is making no progress")
         else:
             report.add("fact", text)

@@ -43,7 +43,7 @@ async def _check_ldap_servers(survey: StatusInputs) -> list[str]:
     async def check(url: str) -> None:
         try:
             await trio.to_thread.run_sync(
-                directory.check_server, url, abandon_on_cancel=True, limiter=survey.memory.external_limiter
+                directory.check_bind_and_search, url, abandon_on_cancel=True, limiter=survey.memory.external_limiter
             )
             del reasons[url]
         except Unavailable as error:

@@ -1,6 +1,6 @@
 """The status section for lifecycle rules: how far the scans are behind, and whether the clock delays expiry."""
 
-from api.core.operations.lifecycle.stored import due_scans
+from api.core.operations.lifecycle.stored import list_due_lifecycle_scans
 from api.operator.schema import LifecycleFacts
 from api.operator.status.report import STALLED_S, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
@@ -56,15 +56,15 @@ _CLOCK: MetricDefinition[int] = (
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report the progress of the lifecycle scans, and an unconfirmed jump of the clock."""
     day_s = survey.config.timings.lifecycle_day_s
-    found = await due_scans(survey.calls, round(day_s * 1000))
+    found = await list_due_lifecycle_scans(survey.calls, round(day_s * 1000))
     survey.facts.lifecycle = facts = summarize_lifecycle_scans(found, round(day_s * 1000))
     if not space.paused and facts.backlog and facts.stalled_s >= STALLED_S:
         report.add_stalled(describe_lifecycle(facts, day_s), found.passed_ms - 1000 * facts.stalled_s)
     elif not space.paused and facts.buckets:
         report.add("fact", describe_lifecycle(facts, day_s))
-    if space.clock is not None and space.clock.unconfirmed_ms:
-        survey.facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
-        report.add("advice", space.clock.operator_advice)
+    if space.clock is not None and space.clock.unconfirmed_wall_offset_ms:
+        survey.facts.clock_unconfirmed_s = space.clock.unconfirmed_wall_offset_ms // 1000
+        report.add("advice", space.clock.untrusted_clock_advice)
     report.add_metrics(_LIFECYCLE, [facts])
     report.add_metrics([_CLOCK], [survey.facts.clock_unconfirmed_s])
 

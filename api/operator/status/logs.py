@@ -81,7 +81,11 @@ async def _read_host_logs(survey: StatusInputs, host: HostFacts, wanted: LogFilt
     deadline, reason = trio.current_time() + SEARCH_TIMEOUT_S + 1, "none of its disks and members responds"
     slots = [one.slot for one in survey.facts.members if one.up and one.name in host.members]
     calls: list[Callable[[bytes], Awaitable[bytes]]] = [
-        *(partial(node.logs, deadline=deadline) for node in survey.nodes.responding() if node.name in host.disks),
+        *(
+            partial(node.logs, deadline=deadline)
+            for node in survey.nodes.responding_daemons()
+            if node.name in host.disks
+        ),
         *(partial(survey.meta.channel(slot).call, Method.LOGS, deadline=deadline) for slot in slots),
     ]
     for call in [partial(search_logs_as_json, survey.config)] if host is survey.facts.own_host else calls:

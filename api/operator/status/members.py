@@ -7,7 +7,7 @@ import msgspec
 
 from api.operator.schema import MemberFacts, StatusFacts
 from api.operator.status.hosts import tcp_host
-from api.operator.status.report import Cause, SectionReport, StatusInputs, join_names
+from api.operator.status.report import RootCause, SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds
 from metaraft.protocol.client import MetaClient
@@ -101,15 +101,15 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
             )
     elif leaders and leaders[0].drive_fault:
         report.add("unavailable", f"only reads work, because {leaders[0].shortage}", is_effect=True)
-    elif _lacks_free_space(survey):
+    elif _members_lack_free_space(survey):
         who = "the metadata member has no" if len(facts.members) == 1 else "too few metadata members have"
         report.add("unavailable", f"{who} free space, so changes that need space are refused")
-    _report_scrub(survey, report)
+    _report_metadata_scrub_period(survey, report)
     differing = {slot for one in survey.members for slot in one.differing}
     forks = _report_forks_and_rollbacks(survey, report)
     for member, own in zip(facts.members, survey.members, strict=True):
         if member.name not in survey.covered and member.slot not in forks:
-            _report_member(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
+            _report_member_faults(survey, member, report, differs=member.slot in differing, is_learner=own.is_learner)
         if member.catch_up is not None:
             text = member.catch_up.describe(member.name, {one.slot: one.name for one in facts.members})
             report.add("degraded", text, host=member.host, node=member.name, progress=True)
@@ -162,7 +162,7 @@ def _report_forks_and_rollbacks(survey: StatusInputs, report: SectionReport) -> 
     return forks
 
 
-def _lacks_free_space(survey: StatusInputs) -> bool:
+def _members_lack_free_space(survey: StatusInputs) -> bool:
     """Return whether too few members have free space for the metadata to accept writes.
 
     A newly elected leader has not detected that yet, so the members' own reports count too.
@@ -172,7 +172,7 @@ def _lacks_free_space(survey: StatusInputs) -> bool:
     return is_refused or 2 * sum(full) >= len(full)
 
 
-def _report_member(
+def _report_member_faults(
     survey: StatusInputs, member: MemberFacts, report: SectionReport, *, differs: bool, is_learner: bool
 ) -> None:
     name, add = member.name, partial(report.add, "degraded", host=member.host, node=member.name)
@@ -184,7 +184,7 @@ def _report_member(
         passing = member.joining or member.host in survey.restarting  # a new member is listed before its process starts
         add(text, "process", "restart", name, *force, passing=passing, is_effect=member.joining)
     elif member.drive_fault:
-        add(f"{name}: {member.shortage}", cause=Cause(name, [name]))
+        add(f"{name}: {member.shortage}", cause=RootCause(name, [name]))
     elif member.refusal:
         add(f"{name}: {member.shortage or member.refusal}")
     if is_learner and not member.joining:
@@ -195,7 +195,7 @@ def _report_member(
         )
 
 
-def _report_scrub(survey: StatusInputs, report: SectionReport) -> None:
+def _report_metadata_scrub_period(survey: StatusInputs, report: SectionReport) -> None:
     """Report the actual period of the metadata scrub, if it is longer than the configured period."""
     took_s = max((member.walk_s for member in survey.facts.members if member.up), default=0.0)
     if took_s > (interval_s := survey.config.timings.scrub_interval_s):

@@ -1,9 +1,9 @@
 """The status section for event notifications: the lag and the last error of each target."""
 
-from api.core.events.notifications.lag import delivery_states, group_by_target
+from api.core.events.notifications.lag import delivery_states, group_subscriptions_by_target
 from api.core.events.notifications.schema import Delivery
 from api.operator.schema import NotificationFacts
-from api.operator.status.feeds import all_feeds
+from api.operator.status.feeds import read_all_change_feeds
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.text import plural
@@ -29,13 +29,13 @@ _NOTIFICATIONS: tuple[MetricDefinition[NotificationFacts], ...] = (
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report each target that is behind, and the totals over all targets."""
-    found = group_by_target(await survey.read_once(all_feeds))
+    found = group_subscriptions_by_target(await survey.read_once_per_poll(read_all_change_feeds))
     survey.facts.notifications = targets = [
         _sum_deliveries(name, delivery_states(found[name])) for name in sorted(found)
     ]
     late = sorted((one for one in targets if one.failing or one.lag_s >= LATE_S), key=lambda one: -one.lag_s)
     for one in late:
-        stuck = [state for _, state in found[one.target] if _is_stuck(state, report)]
+        stuck = [state for _, state in found[one.target] if _is_delivery_stuck(state, report)]
         text = f"the target {one.target} is {plural(one.lag, 'change')} and {one.lag_s:,.0f} s behind"
         text += f"; last error: {one.error}" if one.failing else ""
         since_ms = min((state.backlog.oldest.time_ms for state in stuck if state.backlog.oldest), default=None)
@@ -51,7 +51,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     report.add_metrics(_NOTIFICATIONS, targets, target="target")
 
 
-def _is_stuck(state: SubscriptionState, report: SectionReport) -> bool:
+def _is_delivery_stuck(state: SubscriptionState, report: SectionReport) -> bool:
     """Return whether the delivery of a subscription's notifications is stuck. The subscription's cursor in the change
     feed does not advance past the oldest undelivered change."""
     one, progress = state.subscription, state.subscription.progress
@@ -59,8 +59,8 @@ def _is_stuck(state: SubscriptionState, report: SectionReport) -> bool:
         # Track the delivered count as well as the cursor, because trimming a full feed moves the cursor without any
         # delivery.
         marks = ("cursor", progress.cursor), ("delivered", progress.delivered)
-        return max(report.is_failing(one.id, mark, age_s=state.lag_s) for mark in marks)
-    return state.lag > 0 and report.is_stalled(one.id, progress.cursor, progress.ahead)
+        return max(report.is_work_failing_persistently(one.id, mark, age_s=state.lag_s) for mark in marks)
+    return state.lag > 0 and report.is_work_stalled(one.id, progress.cursor, progress.ahead)
 
 
 def _sum_deliveries(target: str, buckets: list[Delivery]) -> NotificationFacts:

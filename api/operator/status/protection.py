@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
 
-from api.core.data.coding.bucket_schemes import has_explicit_scheme
+from api.core.data.coding.bucket_schemes import has_owner_chosen_scheme
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import DiskLocation, HardwareLayout, group_by
 from api.operator.schema import ProtectionFacts, StatusFacts
-from api.operator.status.codings import ADVISED_BUCKETS_MAX, read_codings, read_schemes
+from api.operator.status.codings import ADVISED_BUCKETS_MAX, read_erasure_schemes_in_use, read_redundancy_schemes_in_use
 from api.operator.status.replicas import phrase_chunks_have, read_chunk_sample, read_damaged_chunks
 from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs, join_names
 from api.operator.status.rewrites import read_rewrites
@@ -71,14 +71,17 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         for one in facts.members
         if not one.joining and any(one.slot == member.slot for member in survey.meta.config.member)
     ]
-    coded, rewrites = await read_codings(survey), await survey.read_once(read_rewrites)
+    coded, rewrites = await read_erasure_schemes_in_use(survey), await survey.read_once_per_poll(read_rewrites)
     single = sorted(
-        one for by, names in (await survey.read_once(read_schemes)).items() if by.disks == 1 for one in names
+        one
+        for by, names in (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).items()
+        if by.disks == 1
+        for one in names
     )
-    if layout.may_share_hardware:
-        page = await survey.read_once(read_chunk_sample)
+    if layout.may_replicas_share_hardware:
+        page = await survey.read_once_per_poll(read_chunk_sample)
         counted = 0 if page.cursor is None or space.repair is None else space.repair.crowded
-        chunks = {one.row_id: one for one in (*page.chunks, *await survey.read_once(read_damaged_chunks))}
+        chunks = {one.row_id: one for one in (*page.chunks, *await survey.read_once_per_poll(read_damaged_chunks))}
         facts.crowded = max(layout.count_chunks_sharing_hardware(chunks.values()), counted)
         if facts.crowded:
             about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
@@ -96,22 +99,22 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         scheme: names for scheme, names in coded.items() if unsupported_coding_reason(scheme, space.disks) is None
     }
     classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
-    sites = _with_current_drives(survey, [*members, *layout.sites])
+    sites = _locations_with_current_drives(survey, [*members, *layout.sites])
     members, disks = sites[: len(members)], sites[len(members) :]
     cluster = ClusterLayout(members, disks, copies, max(facts.level, facts.level_max), carried, classes)
-    facts.protection = assess_protection(cluster, single, is_spread=not facts.crowded)
+    facts.protection = assess_failure_tolerance(cluster, single, is_spread=not facts.crowded)
     if names := join_names([one.bucket for one in rewrites]):
         facts.protection.summary.append(f"objects keep their previous protection until they are rewritten: {names}")
     # The chunks of objects that await conversion to a new scheme count as under-replicated only after the conversion.
     elif space.converting:
         facts.protection.summary.append("objects keep their previous protection until they are converted")
     if len({site.host for site in layout.sites}) >= COPIES and should_grow_to_three_copies(survey.config):
-        await _advise_copies(survey, report)
+        await _recommend_three_copies(survey, report)
     report.add_metrics(_PROTECTION, [facts.protection])
     report.add_metrics(_CROWDING, [facts])
 
 
-def _with_current_drives(survey: StatusInputs, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
+def _locations_with_current_drives(survey: StatusInputs, sites: Sequence[DiskLocation]) -> list[DiskLocation]:
     """Return the node locations, with each node that is down assigned to the current drive of its server folder.
 
     A node that is down normally counts on the drive that it last reported. A server's folder may have received a new
@@ -129,14 +132,14 @@ def _with_current_drives(survey: StatusInputs, sites: Sequence[DiskLocation]) ->
     return [replace(site, drive=current.get(site.name, site.drive)) for site in sites]
 
 
-async def _advise_copies(survey: StatusInputs, report: SectionReport) -> None:
+async def _recommend_three_copies(survey: StatusInputs, report: SectionReport) -> None:
     """Recommend raising the number of copies to three, as an interrupted `host add` would have done in its last step.
 
     The advice covers existing buckets first and the default setting last, because it disappears once the default is
     changed.
     """
-    names = (await survey.read_once(read_schemes)).get(Replicated(survey.config.copies), ())
-    buckets = [name for name in names[:ADVISED_BUCKETS_MAX] if not await has_explicit_scheme(survey.calls, name)]
+    names = (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).get(Replicated(survey.config.copies), ())
+    buckets = [name for name in names[:ADVISED_BUCKETS_MAX] if not await has_owner_chosen_scheme(survey.calls, name)]
     command = ("bucket", "set", buckets[0], "--copies=3") if buckets else ("settings", "set", "copies=3")
     which = f"these buckets: {join_names(buckets)}" if buckets else "new buckets"
     report.add("advice", f"there are enough hosts for three copies, but fewer are configured for {which}", *command)
@@ -189,12 +192,12 @@ class ClusterLayout:
             ):
                 return f"writes to the class {name} stop without {names}"
         for coded in (*self.codings, *(other for other in self.classes.values() if isinstance(other, ErasureCoded))):
-            if zones.fragments_max(coded, zones.pool_disk_ids(coded.pool) & disks.keys()) > coded.m:
+            if zones.storable_fragments_max(coded, zones.pool_disk_ids(coded.pool) & disks.keys()) > coded.m:
                 return f"objects with erasure coding {coded.k}+{coded.m} may have too many fragments on {names}"
         return ""
 
 
-def assess_protection(
+def assess_failure_tolerance(
     cluster: ClusterLayout, single_copy_buckets: Sequence[str], *, is_spread: bool = True
 ) -> ProtectionFacts:
     """Compute which host, drive and zone failures a cluster's layout survives. `is_spread` is false while replicas of a

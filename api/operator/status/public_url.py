@@ -26,7 +26,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     current = ({one.name for one in survey.facts.hosts} | {entry.host for entry in registry.active}) - {""}
     removed = registry.revoked_hosts - current - {""}
     if len(survey.facts.hosts) > 1 or removed:
-        addresses = await _resolve({urlsplit(url).hostname or "", *current, *removed}, survey.memory)
+        addresses = await _resolve_host_names({urlsplit(url).hostname or "", *current, *removed}, survey.memory)
         if text := describe_url_weakness(url, current, removed, addresses):
             report.add("advice", text, "settings", "set", "s3.public_url=NEW_URL")
 
@@ -50,7 +50,7 @@ def describe_url_weakness(
     return ""
 
 
-async def _resolve(names: set[str], memory: StatusPollState) -> dict[str, set[str]]:
+async def _resolve_host_names(names: set[str], memory: StatusPollState) -> dict[str, set[str]]:
     """Resolve each name to its addresses. A DNS answer that arrives too late is used by a later status poll."""
 
     def resolve_name(name: str) -> None:

@@ -53,7 +53,7 @@ def report_repair(survey: StatusInputs, space: SpaceInfo, report: SectionReport)
     facts.repair = repair = None if space.repair is None else _build_repair_status(space.repair)
     if repair and space.repair:
         _report_replica_scans(survey, space, space.repair, repair, report)
-    if repair and repair.left and repair.step != "done" and report.is_stalled(repair.made, repair.checked):
+    if repair and repair.left and repair.step != "done" and report.is_work_stalled(repair.made, repair.checked):
         left = plural(repair.left, "replica") if repair.is_left_known else "an unknown number of replicas"
         report.add_stalled(f"the repair is making no progress, with {left} left to create or move")
     if space.repair and space.repair.unanswered:
@@ -110,7 +110,7 @@ def repair_command(survey: StatusInputs, report: SectionReport) -> tuple[str, ..
     ):
         return ()
     is_unscanned = (under_replicated := survey.facts.under_replicated) is not None and under_replicated.chunks is None
-    if survey.workers.steward and (is_unscanned or not report.is_failing("repair")):
+    if survey.workers.steward and (is_unscanned or not report.is_work_failing_persistently("repair")):
         return ()
     return ("check", "--repair")
 

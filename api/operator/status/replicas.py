@@ -22,10 +22,10 @@ from msgspec.structs import replace
 
 from api.core.data.chunk_rows import find_chunks_by_id
 from api.core.data.layout import HardwareLayout
-from api.core.data.space import disks_in_use, is_absent
+from api.core.data.space import disks_in_use, is_disk_down_too_long
 from api.operator.schema import LostObjectsFacts, UnderReplicatedFacts
 from api.operator.status.backups import host_with_backup
-from api.operator.status.codings import read_codings
+from api.operator.status.codings import read_erasure_schemes_in_use
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import SectionReport, StatusInputs, join_names
 from api.runtime.http.counters import MetricDefinition
@@ -52,7 +52,7 @@ _UNDER_REPLICATED_METRICS: tuple[MetricDefinition[UnderReplicatedFacts], ...] = 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report lost and under-replicated chunks, and the progress of the steward's repair."""
-    facts, has_codings = survey.facts, bool(await read_codings(survey))
+    facts, has_codings = survey.facts, bool(await read_erasure_schemes_in_use(survey))
     if source := unfinished_restore_source(Path(survey.config.base)):
         report.add(
             "degraded",
@@ -61,14 +61,14 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             "restore",
             source,
         )
-    facts.under_replicated = under_replicated = await _find_under_replicated(survey, space)
+    facts.under_replicated = under_replicated = await _find_under_replicated_chunks(survey, space)
     if under_replicated is not None and under_replicated.lost:
         if (lost := survey.workers.lost) and lost.count:
             facts.lost_objects = LostObjectsFacts(lost.count, lost.names, at_least=not lost.is_complete)
         lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
-        text = f"{phrase_chunks_have(under_replicated.lost)} {lack}; {_describe_lost(facts.lost_objects)}"
+        text = f"{phrase_chunks_have(under_replicated.lost)} {lack}; {_describe_lost_objects(facts.lost_objects)}"
         recorded = (await survey.calls.read_or_default(ListBackups(), BackupsFound())).full_backups
-        if backups := _backups_that_may_contain(lost or LostObjects(), recorded):
+        if backups := _backups_to_search_for_lost_objects(lost or LostObjects(), recorded):
             (name, run), *other_backups = backups
             saved = f"The backup in {name} has the objects up to {iso_time_in_seconds(run.began_ms)}"
             others = "`trilith check` shows what that backup lacks" + ", and what the other backups have" * bool(
@@ -93,12 +93,14 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         has_remedy = are_disks_up and not (under_replicated.chunks is None and _awaits_replica_scan(survey, space))
         repair = repair_command(survey, report) if has_remedy else ()
         is_progress = not repair and all(one.state == "ok" for one in facts.chunkds)
-        _report_under_replicated(under_replicated, report, repair, has_codings=has_codings, is_progress=is_progress)
+        _report_under_replicated_chunks(
+            under_replicated, report, repair, has_codings=has_codings, is_progress=is_progress
+        )
     report.add_metrics(_UNDER_REPLICATED_METRICS, [under_replicated or UnderReplicatedFacts(0, 0)])
     report_repair(survey, space, report)
 
 
-def _backups_that_may_contain(
+def _backups_to_search_for_lost_objects(
     lost: LostObjects, backups: Iterable[tuple[str, BackupRun]]
 ) -> list[tuple[str, BackupRun]]:
     """Return the backups that may contain the lost objects, the most likely first. `backups` is sorted newest first.
@@ -120,16 +122,18 @@ async def read_damaged_chunks(survey: StatusInputs) -> list[ListedChunk]:
     with the damaged files are removed from the returned rows."""
     damaged = _damaged_files(survey)
     return [
-        _without_damaged_holders(one, damaged)
+        _chunk_without_damaged_replicas(one, damaged)
         for one in await find_chunks_by_id(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
     ]
 
 
-def _without_damaged_holders(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
+def _chunk_without_damaged_replicas(chunk: ListedChunk, damaged: Mapping[bytes, Set[bytes]]) -> ListedChunk:
     """Return a chunk's row without the disks whose replica or fragment is damaged."""
     holders = tuple(one for one in chunk.holders if one not in damaged.get(chunk.chunk_id, ()))
     return replace(
-        chunk, holders=holders, fragments=tuple(_without_damaged_holders(one, damaged) for one in chunk.fragments)
+        chunk,
+        holders=holders,
+        fragments=tuple(_chunk_without_damaged_replicas(one, damaged) for one in chunk.fragments),
     )
 
 
@@ -147,7 +151,7 @@ def phrase_chunks_have(count: int) -> str:
     return plural(count, "chunk has", "chunks have")
 
 
-def _describe_lost(lost: LostObjectsFacts | None) -> str:
+def _describe_lost_objects(lost: LostObjectsFacts | None) -> str:
     if lost is None:
         return "`trilith check` lists the affected objects"
     names = ", ".join(name if name.isprintable() else repr(name) for name in lost.names)
@@ -156,7 +160,7 @@ def _describe_lost(lost: LostObjectsFacts | None) -> str:
     return f"{count} lost: {names}{more}"
 
 
-def _report_under_replicated(
+def _report_under_replicated_chunks(
     under_replicated: UnderReplicatedFacts,
     report: SectionReport,
     repair: tuple[str, ...],
@@ -181,16 +185,16 @@ def _report_under_replicated(
         add(f"{about}{phrase_chunks_have(under_replicated.chunks - under_replicated.lost)} too few {files}", *repair)
 
 
-async def _find_under_replicated(survey: StatusInputs, space: SpaceInfo) -> UnderReplicatedFacts | None:
+async def _find_under_replicated_chunks(survey: StatusInputs, space: SpaceInfo) -> UnderReplicatedFacts | None:
     reachable, absent_after_s = survey.serving_disks, survey.config.timings.absent_after_s
     away = [disk for disk in disks_in_use(space) if disk.disk_id not in reachable]
     damaged = _damaged_files(survey)
     has_reports = bool(survey.nodes.queued_reports) or any(status.short for status in survey.statuses)
-    reported = await survey.read_once(read_damaged_chunks)
+    reported = await survey.read_once_per_poll(read_damaged_chunks)
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
-    if away or has_reports or HardwareLayout.from_registered_disks(space, survey.nodes).may_share_hardware:
-        page = await survey.read_once(read_chunk_sample)
+    if away or has_reports or HardwareLayout.from_registered_disks(space, survey.nodes).may_replicas_share_hardware:
+        page = await survey.read_once_per_poll(read_chunk_sample)
         sample, is_complete = page.chunks, page.cursor is None
 
     def is_suspect(chunk: ListedChunk) -> bool:
@@ -199,8 +203,8 @@ async def _find_under_replicated(survey: StatusInputs, space: SpaceInfo) -> Unde
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
     suspects = {chunk.row_id: chunk for chunk in reported}
-    suspects |= {chunk.row_id: _without_damaged_holders(chunk, damaged) for chunk in sample if is_suspect(chunk)}
-    under_replicated, lost, unreachable = _count_by_redundancy(suspects.values(), reachable.keys())
+    suspects |= {chunk.row_id: _chunk_without_damaged_replicas(chunk, damaged) for chunk in sample if is_suspect(chunk)}
+    under_replicated, lost, unreachable = _count_chunks_by_redundancy(suspects.values(), reachable.keys())
     zones, working = Zones.from_disks(space.disks), reachable.keys() - _read_only_disks(survey)
     survey.is_at_risk = not all(
         zones.is_stored_durably(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
@@ -210,7 +214,7 @@ async def _find_under_replicated(survey: StatusInputs, space: SpaceInfo) -> Unde
     is_scanned = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
     scanned_ms = repair.changed_ms if repair and is_scanned else 0
     is_searching = repair is not None and repair.step == "restoring" and not repair.chunks
-    is_unscanned = has_reports or not all(is_absent(disk, scanned_ms, absent_after_s) for disk in away)
+    is_unscanned = has_reports or not all(is_disk_down_too_long(disk, scanned_ms, absent_after_s) for disk in away)
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     under_replicated, lost = max(under_replicated, stored.chunks or 0), max(lost, stored.lost)
     is_unknown = stored.chunks is None or is_searching or (is_unscanned and not is_complete)
@@ -233,12 +237,12 @@ def _awaits_replica_scan(survey: StatusInputs, space: SpaceInfo) -> bool:
     """
     has_steward = bool(survey.config.steward or survey.workers.steward)
     # Also check each daemon's newest status, which may have arrived after this poll's data was collected.
-    newest = map(survey.nodes.last_status, survey.nodes.responding())
+    newest = map(survey.nodes.last_status, survey.nodes.responding_daemons())
     are_lost = survey.nodes.dropped_reports > 0 or any(one and one.awaits_count for one in (*survey.statuses, *newest))
     return are_lost and has_steward and len(disks_in_use(space)) > 1
 
 
-def _count_by_redundancy(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
+def _count_chunks_by_redundancy(chunks: Iterable[ListedChunk], reachable: Set[bytes]) -> tuple[int, int, int]:
     """Return three counts: the chunks that are under-replicated on the reachable disks, the lost chunks, and the chunks
     that cannot be read without a disk that is down."""
     under_replicated = lost = unreachable = 0

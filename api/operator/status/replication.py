@@ -2,7 +2,12 @@
 
 import math
 
-from api.core.operations.replication.states import LinkState, link_state, link_states, read_links
+from api.core.operations.replication.states import (
+    LinkState,
+    read_replication_progress,
+    replication_link_state,
+    replication_link_states,
+)
 from api.operator.schema import Severity
 from api.operator.status.report import SectionReport, StatusInputs
 from api.operator.status.slices import read_steward_partitions
@@ -68,18 +73,18 @@ _REPLICATION: tuple[MetricDefinition[LinkState], ...] = (
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
     """Report the replication of each bucket to each target, starting with the one that is farthest behind."""
-    found = await read_links(survey.calls)
+    found = await read_replication_progress(survey.calls)
     for link, since_ms in sorted(found.links, key=lambda pair: pair[1] or math.inf):
         if not link.removed:
             await _report_bucket_replication(survey, link, since_ms, report)
-    survey.facts.replication = link_states(found)
+    survey.facts.replication = replication_link_states(found)
     report.add_metrics(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
 
 
 async def _report_bucket_replication(
     survey: StatusInputs, link: Link, since_ms: int | None, report: SectionReport
 ) -> None:
-    state, key, error = link_state(link, since_ms), "", link.error
+    state, key, error = replication_link_state(link, since_ms), "", link.error
     # Look for an error in the backlog, because the replication's own counters cover only versions that the target has
     # rejected.
     if link.waiting and not error:
@@ -89,13 +94,15 @@ async def _report_bucket_replication(
     if link.failed or state.differences:
         severity = "degraded"
     version_s = link.waiting_bytes / max(1, link.waiting) / BYTES_PER_S_MIN
-    if error and report.is_failing(link.link_id, key, age_s=state.lag_s if link.waiting else math.inf):
+    if error and report.is_work_failing_persistently(
+        link.link_id, key, age_s=state.lag_s if link.waiting else math.inf
+    ):
         severity = "degraded"
-    is_stalled = (link.waiting or state.searching) and report.is_stalled(
+    is_stalled = (link.waiting or state.searching) and report.is_work_stalled(
         link.link_id, link.sent, link.scan, extra_s=version_s
     )
     if (job := link.verification) and link.is_verifying and not (job.reads or link.waiting):
-        is_stalled = report.is_stalled(link.link_id, job.turn, link.scan, "verifying") or is_stalled
+        is_stalled = report.is_work_stalled(link.link_id, job.turn, link.scan, "verifying") or is_stalled
     words = ("target", "test", link.target) if link.error else ("replication", "list", link.bucket)
     text = f"replication of {link.bucket} to {link.target}: {_describe_replication_state(state, error)}"
     if is_stalled and not error:
@@ -108,7 +115,7 @@ async def _report_bucket_replication(
 
 async def _steward_with_backlog(survey: StatusInputs, link: Link) -> str | None:
     """Return the name of a steward that has versions to send for this replication of a bucket to a target, or None."""
-    for holder, share in (await survey.read_once(read_steward_partitions) or {}).items():
+    for holder, share in (await survey.read_once_per_poll(read_steward_partitions) or {}).items():
         if (await survey.calls.read(ListBacklog(link.link_id, "", 1, epoch=share.epoch))).waiting:
             return holder
     return None

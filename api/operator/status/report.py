@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, cast
 import trio
 
 from api.core.data.nodes import Nodes, NodeState
-from api.core.data.worker_reports import ClusterWorkers
+from api.core.data.worker_reports import ClusterWorkerStates
 from api.core.kms.problems import KeyHealthChecker
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts
 from api.runtime.http.counters import MetricDefinition
@@ -67,7 +67,7 @@ class AddressCheck:
     is_pending: bool = False
 
 
-class Cause(NamedTuple):
+class RootCause(NamedTuple):
     """The root cause of several status findings: a failed drive, a lost host, or a change of a server's drives.
 
     It explains the faults of its `nodes`, and of all nodes on its `host`. `name` is the same in all processes. `remedy`
@@ -86,7 +86,7 @@ class ClassifiedFinding(NamedTuple):
 
     finding: Finding
     node: str
-    cause: Cause | None
+    cause: RootCause | None
     is_effect: bool
 
 
@@ -144,7 +144,7 @@ class StatusInputs:
     daemons: list[NodeState]
     space: SpaceInfo | None
     facts: StatusFacts
-    workers: ClusterWorkers
+    workers: ClusterWorkerStates
     calls: MetaCalls
     certificates: list[Certificate]
     address: AddressCheck = field(default_factory=AddressCheck)
@@ -169,7 +169,7 @@ class StatusInputs:
         """The latest statuses of the available disks that have sent one."""
         return [status for status in self.serving_disks.values() if status is not None]
 
-    async def read_once[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
+    async def read_once_per_poll[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status
         poll."""
         async with self._locks.setdefault(read, trio.Lock()):
@@ -211,7 +211,7 @@ class SectionReport:
         since_ms: int | None = None,
         passing: bool = False,
         progress: bool = False,
-        cause: Cause | None = None,
+        cause: RootCause | None = None,
         is_effect: bool = False,
         folder: str = "",
     ) -> None:
@@ -252,7 +252,7 @@ class SectionReport:
         else:
             self.add("degraded", f"{text}; the cluster has no steward", since_ms=since_ms)
 
-    def is_failing(self, *attempt: Hashable, age_s: float = math.inf) -> bool:
+    def is_work_failing_persistently(self, *attempt: Hashable, age_s: float = math.inf) -> bool:
         """Return whether every status poll in the last `FAILING_S` has found the same work failing. The values
         `attempt` identify the work.
 
@@ -261,7 +261,7 @@ class SectionReport:
         now, self.is_timing = trio.current_time(), True
         return now - self._first_seen(attempt, now - age_s if self._before is None else now) >= FAILING_S
 
-    def is_stalled(self, *progress: Hashable, extra_s: float = 0.0) -> bool:
+    def is_work_stalled(self, *progress: Hashable, extra_s: float = 0.0) -> bool:
         """Return whether every status poll in the last `STALLED_S` plus `extra_s` has found the same `progress` values,
         so that the work has not advanced."""
         now, self.is_timing = trio.current_time(), True

@@ -31,12 +31,12 @@ _SUMS: tuple[MetricDefinition[RewriteFacts], ...] = (
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
     """Report each bucket that has object versions to rewrite. A failing conversion of objects to a new scheme or
     encryption is reported in the workers section instead."""
-    survey.facts.rewrites = rewrites = await survey.read_once(read_rewrites)
+    survey.facts.rewrites = rewrites = await survey.read_once_per_poll(read_rewrites)
     for one in rewrites:
         if one.obstacle or one.failed:
-            severity: Severity = "degraded" if report.is_failing(one.bucket) else "advice"
+            severity: Severity = "degraded" if report.is_work_failing_persistently(one.bucket) else "advice"
             report.add(severity, _describe_rewrite(one), "bucket", "show", one.bucket)
-        elif report.is_stalled(one.bucket, one.done, one.staged_bytes):
+        elif report.is_work_stalled(one.bucket, one.done, one.staged_bytes):
             report.add_stalled(
                 f"{_describe_rewrite(one)}; it is making no progress",
                 holder=await _steward_with_backlog(survey, one.bucket),
@@ -62,7 +62,7 @@ async def read_rewrites(survey: StatusInputs) -> list[RewriteFacts]:
 
 async def _steward_with_backlog(survey: StatusInputs, bucket: str) -> str | None:
     """Return the name of a steward that has versions of the bucket to rewrite, or None."""
-    for holder, share in (await survey.read_once(read_steward_partitions) or {}).items():
+    for holder, share in (await survey.read_once_per_poll(read_steward_partitions) or {}).items():
         if (await survey.calls.read(ListQueuedRewrites(bucket, limit=1, epoch=share.epoch))).versions:
             return holder
     return None

@@ -70,7 +70,7 @@ def _report_memory_limit(survey: StatusInputs, report: SectionReport) -> None:
     report.add_metrics(_MEMORY, [memory_budget])
 
 
-def infer_own_host(facts: StatusFacts, local_disks: Container[str]) -> None:
+def infer_host_of_this_process(facts: StatusFacts, local_disks: Container[str]) -> None:
     """Set the host of this process from its local disks (those on Unix sockets), if the reports do not reveal it."""
     hosts = {one.host for one in facts.chunkds if one.name in local_disks}
     for one in facts.services:

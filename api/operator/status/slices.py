@@ -19,7 +19,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
 
     A steward that is down is reported separately.
     """
-    if (shares := await survey.read_once(read_steward_partitions)) is None:
+    if (shares := await survey.read_once_per_poll(read_steward_partitions)) is None:
         return
     stewards = [one for one in survey.facts.services if one.role == "steward"]
     for one in stewards:
@@ -29,7 +29,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     free = SLICES - sum(share.slices.bit_count() for share in shares.values())
     # Report unassigned partitions only if they stay unassigned, because handing them over between stewards takes
     # seconds.
-    if running and free and report.is_failing(*shares.values(), age_s=0.0):
+    if running and free and report.is_work_failing_persistently(*shares.values(), age_s=0.0):
         steward = min(running, key=lambda one: one.slices or 0)
         text = (
             f"no steward works on {free} of {SLICES} partitions of the background work, "

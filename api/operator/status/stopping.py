@@ -30,32 +30,32 @@ def why_host_is_needed(survey: StatusInputs, host: HostFacts) -> str:
         return "it is the only host"
     if survey.space is None:
         return "the metadata has no quorum"
-    voters, behind = {one.name for one in facts.members if not one.joining}, _members_behind(survey)
+    voters, behind = {one.name for one in facts.members if not one.joining}, _lagging_or_down_voters(survey)
     if 2 * len(voters.difference(behind, host.members)) <= len(voters):
         return "the metadata would lose its quorum" + (
             f" (down or catching up: {join_names(behind)})" if behind else ""
         )
-    if not _serving_apis(survey).difference(host.services):
+    if not _serving_api_processes(survey).difference(host.services):
         return "no other host serves clients"
     if any(name in facts.unknown for name in SUBJECTS):
         return "the state of the replicas is not known"
     return next(_reasons_disks_are_needed(survey, survey.space, host), "")
 
 
-def why_catching_up(survey: StatusInputs, host: HostFacts) -> str:
+def why_cluster_has_not_recovered(survey: StatusInputs, host: HostFacts) -> str:
     """Return the reason why the cluster has not fully recovered since this host started, or the empty string."""
     idle = [one.name for one in survey.facts.chunkds if one.name in host.disks and one.state in ("down", "starting")]
-    if behind := [*_members_behind(survey), *idle]:
+    if behind := [*_lagging_or_down_voters(survey), *idle]:
         return f"down or catching up: {join_names(behind)}"
     return _why_repair_is_unfinished(survey)
 
 
-def has_started_last(survey: StatusInputs, host: HostFacts) -> bool:
+def is_last_host_started(survey: StatusInputs, host: HostFacts) -> bool:
     """Return whether other hosts serve clients, and all of them started before this host.
 
     Each process reports its own start time, so all hosts arrive at the same order.
     """
-    started, serving = survey.workers.started_s, _serving_apis(survey)
+    started, serving = survey.workers.started_s, _serving_api_processes(survey)
     up = {one.host for nodes in (survey.facts.members, survey.facts.chunkds) for one in nodes if one.up}
     own = min(started.get(name, 0.0) for name in {survey.facts.api.name, *serving.intersection(host.services)})
     others = [
@@ -66,12 +66,12 @@ def has_started_last(survey: StatusInputs, host: HostFacts) -> bool:
     return bool(others) and max(others) < own
 
 
-def _serving_apis(survey: StatusInputs) -> set[str]:
+def _serving_api_processes(survey: StatusInputs) -> set[str]:
     running = (one.name for one in survey.facts.services if one.role == "api" and one.state == "up")
     return {name for name in running if survey.workers.phases.get(name) not in ("starting", "leaving")}
 
 
-def _members_behind(survey: StatusInputs) -> list[str]:
+def _lagging_or_down_voters(survey: StatusInputs) -> list[str]:
     """Return the voting members that could not acknowledge a commit now."""
     leader = next((one.slot for one in survey.members if one.name == survey.facts.leader), None)
     return [
@@ -107,7 +107,7 @@ def _reasons_disks_are_needed(survey: StatusInputs, space: SpaceInfo, host: Host
         here = own & targets.zones.pool_disk_ids(scheme.pool)
         if here and scheme.disks == 1:
             yield f"each object of {user} has only one copy"
-        if isinstance(scheme, ErasureCoded) and targets.zones.fragments_max(scheme, here) > scheme.m:
+        if isinstance(scheme, ErasureCoded) and targets.zones.storable_fragments_max(scheme, here) > scheme.m:
             yield f"objects of {user} may have too many fragments on this host"
     if survey.facts.crowded:
         yield "chunks have several replicas on one host until the steward has spread them"

@@ -7,7 +7,7 @@ import trio
 from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
 from cluster.config import Config, TakeoverConfig
-from cluster.idle import is_asleep
+from cluster.idle import is_avoiding_drive_access
 from cluster.local.takeover import MINIO_NAME, REPORT_FILE, minio_folders, minio_may_have_run
 from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
@@ -32,7 +32,7 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
         names = ", ".join(state.first_losses) + ", ..." * (state.losses > len(state.first_losses))
         text = f"the takeover from MinIO left out {plural(state.losses, 'item')}: {names}"
         report.add("advice", f"{text}; the reasons are in .trilith/{REPORT_FILE}")
-    if (memory := survey.memory).minio_found is None or not is_asleep():
+    if (memory := survey.memory).minio_found is None or not is_avoiding_drive_access():
         with trio.move_on_after(_INSPECTION_TIMEOUT_S):
             memory.minio_found = await trio.to_thread.run_sync(
                 _inspect_minio_folders, config, state, abandon_on_cancel=True, limiter=memory.minio_folders

@@ -50,7 +50,7 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
             facts.workers.append(WorkerFacts(one.name, service.name, one.condition, *last))
             # Report only with a quorum: without one most workers fail, which would bury the real cause.
             if survey.space is not None:
-                _report_worker(one, service, memory.quorum_since_s, report)
+                _report_failing_or_stuck_worker(one, service, memory.quorum_since_s, report)
     if silent := [service.name for service in running if service.name not in by_process]:
         # Only advice: this is normal during a rolling upgrade, which waits for the state `ok` before each step.
         report.add(
@@ -58,12 +58,14 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
             f"the state of the workers is not known for {join_names(silent)} (just started, "
             "or running an earlier release)",
         )
-    elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_stalled():
+    elif survey.workers.steward is None and any(one.role == "steward" for one in running) and report.is_work_stalled():
         report.add_stalled("no steward holds the lease, so no background work is done")
     report.add_metrics(_WORKERS, facts.workers, service="process", worker="name")
 
 
-def _report_worker(state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: SectionReport) -> None:
+def _report_failing_or_stuck_worker(
+    state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: SectionReport
+) -> None:
     """Add a finding for a worker that is failing or stuck.
 
     A worker that has not retried since the quorum returned gets only advice, because it is just waiting for its

@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.core.data.relay import broadcast, exchange
+from api.core.data.relay import broadcast_to_daemons, send_relay_request
 from api.operator.trace.recorder import REPORT_S, read_active_trace_filters
 from api.operator.trace.schema import TraceBatch, TracedRequest, TraceFilter, TracePage
 from chunkd.protocol.messages import TRACE_TOPIC, RelayRequest
@@ -52,18 +52,18 @@ async def read_trace_page(nodes: Nodes, own_apis: Collection[str], query: Mappin
             text = f"the limit of {READERS_MAX} concurrent traces is reached; stop one, and try again"
             raise Unavailable("SlowDown", text, limit={"traces_max": READERS_MAX}, retry_after_s=10)
         # Announce the trace to all chunk daemons, because each API process polls only a few of them per second.
-        await broadcast(nodes, announcement)
-    await exchange(nodes, announcement)
+        await broadcast_to_daemons(nodes, announcement)
+    await send_relay_request(nodes, announcement)
     until, expected = (
         trio.current_time() + (PAGE_WAIT_S if boot else FIRST_PAGE_WAIT_S),
-        {*own_apis, *nodes.known_apis()},
+        {*own_apis, *nodes.known_api_process_names()},
     )
     requests: list[TracedRequest] = []
     dropped, gap = Counter[str](), False
     extras: dict[str, int] = {}  # the number of extra processes of each node, as its first process reports
     heard_extras = defaultdict[str, set[int]](set)
     while True:
-        page = await exchange(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
+        page = await send_relay_request(nodes, RelayRequest(topic=watch.topic, boot=boot, after=after))
         boot, after, gap = page.boot, page.last, gap or page.has_gap
         for message in page.messages:
             batch = msgspec.msgpack.decode(message.body, type=TraceBatch)

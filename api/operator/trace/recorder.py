@@ -10,7 +10,7 @@ import msgspec
 import trio
 
 from api.core.data.nodes import Nodes
-from api.core.data.relay import exchange
+from api.core.data.relay import send_relay_request
 from api.operator.trace.schema import TraceBatch, TracedRequest, TraceFilter
 from api.runtime.http.messages import RequestLogFields
 from api.runtime.http.timestamps import iso_time
@@ -34,7 +34,7 @@ _S3_ARN_PREFIX = "arn:aws:s3:::"
 async def read_active_trace_filters(nodes: Nodes) -> set[TraceFilter]:
     """Return the filters of the running traces, which their clients have recently announced in the relay
     (`api.core.data.relay`). Raises Unavailable if no relay can be reached."""
-    page = await exchange(nodes, RelayRequest(topic=TRACE_TOPIC))
+    page = await send_relay_request(nodes, RelayRequest(topic=TRACE_TOPIC))
     return {msgspec.msgpack.decode(one.body, type=TraceFilter) for one in page.messages}
 
 
@@ -72,7 +72,7 @@ class TraceRecorder:
                 batch, self._batches[watch] = self._batches[watch], TraceBatch()
                 batch.extra_pid, batch.extras = os.getpid() if self._nodes.is_extra else 0, self._extras()
                 try:
-                    await exchange(self._nodes, RelayRequest(watch.topic, msgspec.msgpack.encode(batch)))
+                    await send_relay_request(self._nodes, RelayRequest(watch.topic, msgspec.msgpack.encode(batch)))
                 except TrilithError:
                     self._batches[watch].dropped += batch.dropped + len(batch.requests)
             await trio.sleep(REPORT_S)
@@ -87,7 +87,7 @@ class TraceRecorder:
             user=notes.login or notes.user,
             operation=notes.operation,
             method=ended.method,
-            bucket=_bucket_of(notes, path)[:_BUCKET_CHARS_MAX],
+            bucket=_bucket_of_request(notes, path)[:_BUCKET_CHARS_MAX],
             path=path,
             status=ended.status,
             code=ended.code,
@@ -104,7 +104,7 @@ class TraceRecorder:
                 batch.dropped += 1
 
 
-def _bucket_of(notes: RequestLogFields, path: str) -> str:
+def _bucket_of_request(notes: RequestLogFields, path: str) -> str:
     """Return the bucket of a request. If the request was rejected before authorization, derive it from the path."""
     if notes.resource.startswith(_S3_ARN_PREFIX):
         return notes.resource.removeprefix(_S3_ARN_PREFIX).partition("/")[0].removeprefix("*")

@@ -15,7 +15,7 @@ from api.protocols.iam.entities import (
     unsupported,
     users,
 )
-from api.protocols.iam.entities.providers import ProviderHandlers
+from api.protocols.iam.entities.providers import OidcProviderHandlers
 from api.protocols.iam.ldap.users import LdapUsers
 from api.protocols.iam.protocol.authorization import IamAuthorizer
 from api.protocols.iam.protocol.request import IamServices
@@ -60,4 +60,4 @@ def compose_iam(
     )
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
     operations |= {} if ldap is None else ldap.operations()
-    return IamDialect(services, {**operations, **assumption.operations(), **ProviderHandlers(issuers).operations()})
+    return IamDialect(services, {**operations, **assumption.operations(), **OidcProviderHandlers(issuers).operations()})

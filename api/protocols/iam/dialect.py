@@ -11,14 +11,14 @@ import hashlib
 from collections.abc import Mapping
 from copy import replace
 
-from api.core.access.call import Call, invocation_id
+from api.core.access.call import Call, sdk_invocation_id
 from api.core.access.principal import ANONYMOUS, Principal, common_condition_keys
 from api.protocols.iam.protocol.request import ANY_PARAMETERS, IamRequest, IamServices, Operation, Operations
 from api.protocols.iam.protocol.responses import VERSIONS, Service, error_response, result_response
 from api.protocols.s3.auth.authentication import authenticate_access_key
 from api.protocols.s3.auth.payload import HEADER
 from api.protocols.s3.auth.signature import parse, verify
-from api.runtime.admission.documents import DocumentMemory
+from api.runtime.admission.documents import RequestBodyMemoryLimit
 from api.runtime.http.messages import Request, Response, parse_query
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, MIB
@@ -34,7 +34,7 @@ _FORM = "application/x-www-form-urlencoded"
 _COMMON_PARAMETERS = frozenset({"Action", "Version"})
 
 
-def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> bool:
+def is_iam_or_sts_request(method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> bool:
     """Return whether a request is for IAM or STS. S3 requests never use URL-encoded forms or the parameters `Action`
     and `Version`."""
     if path not in (b"/", b""):
@@ -51,7 +51,7 @@ class IamDialect:
     def __init__(self, services: IamServices, operations: Operations) -> None:
         self.services = services
         self._operations = operations
-        self._memory = DocumentMemory(TOTAL_BODY_BYTES_MAX)
+        self._memory = RequestBodyMemoryLimit(TOTAL_BODY_BYTES_MAX)
 
     async def handle(self, request: Request) -> Response:
         """Handle a request and return its response, which is an error response if the request fails."""
@@ -101,14 +101,14 @@ class IamDialect:
     async def _call_operation(
         self, request: Request, parameters: Mapping[str, str], action: str, operation: Operation
     ) -> str | None:
-        principal = ANONYMOUS if operation.public else await self._authenticate(request, operation.service)
+        principal = ANONYMOUS if operation.public else await self._authenticate_signer(request, operation.service)
         call = Call(
-            principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
+            principal, request.deadline, request.request_id, sdk_invocation_id(request.headers), notes=request.notes
         )
         facts = common_condition_keys(request, self.services.now()) | {"aws:requestedregion": self.services.region}
         return await operation.handler(IamRequest(action, parameters, call, facts, self.services, operation.service))
 
-    async def _authenticate(self, request: Request, service: Service) -> Principal:
+    async def _authenticate_signer(self, request: Request, service: Service) -> Principal:
         """Verify the signature of a request, and return the principal who signed it, with the principal's current
         policies."""
         claim = parse(request, services=(service,))

@@ -1,6 +1,6 @@
 """Builds the principal for the session or access key of an LDAP or OpenID Connect user, using the current policies."""
 
-from api.core.access.external import ExternalUser, LdapUser, iam_name_for_external
+from api.core.access.external import ExternalUser, LdapUser, iam_name_for_external_identity
 from api.core.access.identities import compile_stored_policy, session_condition_keys
 from api.core.access.policies.decision import Caller
 from api.core.access.principal import Principal, account_id
@@ -36,10 +36,12 @@ class ExternalUsers:
             kind, unique = "ldap", user.name
             await self.ldap.add_permissions(permissions, user, session.issued_s if session else 0)
         else:
-            from api.protocols.iam.external.web import add_permissions  # imported lazily: most clusters do not use OIDC
+            from api.protocols.iam.external.web import (
+                add_oidc_user_permissions,  # imported lazily: most clusters do not use OIDC
+            )
 
-            kind, unique = "oidc", iam_name_for_external(user)
-            await add_permissions(permissions, user, self._issuers)
+            kind, unique = "oidc", iam_name_for_external_identity(user)
+            await add_oidc_user_permissions(permissions, user, self._issuers)
         if not permissions.policies:
             raise Refused("InvalidCredentials", f"the user {user.name} has no policy")
         for key in ("ldap:groups", "jwt:groups"):  # MinIO's policies use aws:groups for either key

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.public import CA_CERTIFICATE, CERTIFICATE, has_own_client_facing_ca
-from cluster.ports import is_loopback, join_listen, own_addresses, parse_listen
+from cluster.ports import format_listen_address, is_loopback, own_ipv4_addresses, parse_listen_address
 
 ORIGINS_MAX = 16
 
@@ -34,7 +34,7 @@ def public_listener(config: Config, name: str, port: int) -> ObjectPortListener:
     It reads the configuration file again, because a public listener may have been opened since the process started.
     """
     own, folder = next(api for api in config.api if api.name == name), config.path(config.identity.tls)
-    address, s3 = parse_listen(own.object_listen)[0], config.s3
+    address, s3 = parse_listen_address(own.object_listen)[0], config.s3
     with suppress(OSError, Refused):
         s3 = load(config.path(FILE_NAME)).s3
     chain = config.path(own.tls_cert) if own.tls_cert else None
@@ -78,16 +78,16 @@ def default_origin_urls(listener: ObjectPortListener, hosts: Iterable[str]) -> t
     found = [listener.address]
     if not is_loopback(listener.address):
         is_any = listener.address in ("0.0.0.0", "::")  # noqa: S104 - binds nothing
-        found = [host for host in hosts if host] or (own_addresses() if is_any else found)
+        found = [host for host in hosts if host] or (own_ipv4_addresses() if is_any else found)
     if listener.chain is not None:
         names = _certificate_host_names(listener.chain)
         found = [host for host in found if host in names] or names or found
     scheme = "http" if listener.chain is None else "https"
-    urls = (f"{scheme}://{join_listen(host, listener.port)}" for host in dict.fromkeys(found))
+    urls = (f"{scheme}://{format_listen_address(host, listener.port)}" for host in dict.fromkeys(found))
     return tuple(urls)[:ORIGINS_MAX]
 
 
-def certificate_to_trust(chain: Path | None) -> str:
+def certificate_for_edge_to_trust(chain: Path | None) -> str:
     """Return the certificate that an edge must trust, as PEM. Reads the chain file, which may also contain a private
     key.
 

@@ -31,7 +31,7 @@ class Evictions(msgspec.Struct, frozen=True, array_like=True):
     tags: tuple[int, ...] | None
 
 
-class RegistryCallHandlers:
+class EdgeReportAndEvictionHandlers:
     """Handles the report and eviction calls of edges.
 
     Each handler receives the request of an authenticated edge and its body. The handlers raise Refused, Unavailable.
@@ -46,7 +46,7 @@ class RegistryCallHandlers:
         report = replace(decode(message, EdgeReport), address=request.client)
         if any(isinstance(count, int) and not 0 <= count < 1 << 62 for count in astuple(report)):
             raise Refused("InvalidArgument", "a counter in the edge's report is out of range")
-        await self._registry.store_report(request.edge, report, request.deadline)
+        await self._registry.store_edge_report(request.edge, report, request.deadline)
         hosts = {host_of_disk(disk) for disk in disks_in_use(await self._space.read())}
         return Response(200, body=encode(sorted(hosts - {""})))
 

@@ -39,7 +39,9 @@ class EdgeChunkServer:
         self._reader = reader
         self.tickets = tickets
 
-    async def build_references(self, request: Request, found: ObjectFound, span: Span, start: int = 0) -> References:
+    async def build_chunk_references(
+        self, request: Request, found: ObjectFound, span: Span, start: int = 0
+    ) -> References:
         """Return the chunk references for a byte range of an unencrypted, chunked version, starting `start` bytes into
         the range."""
 
@@ -55,7 +57,7 @@ class EdgeChunkServer:
         bucket, version, now = found.bucket, found.version, int(self.tickets.now())
 
         def build_reference(one: Segment) -> Reference:
-            stored = one.as_stored()
+            stored = one.stored_byte_range()
             blocks = stored.offset // BLOCK_BYTES, block_count(stored.offset + stored.length)
             grant = ChunkGrant(now + CHUNK_TICKET_S, bucket.space, one.chunk_id, one.chunk_bytes, one.scheme, *blocks)
             ticket = self.tickets.issue(request.edge, grant)
@@ -86,7 +88,7 @@ class EdgeChunkServer:
         is_same = (found.bucket.bucket_id, found.version.revision) == (grant.bucket_id, grant.revision)
         if not is_same or found.version.encryption is not None:
             raise object_gone_error()
-        references = await self.build_references(request, found, Span(grant.start, grant.stop), call.start)
+        references = await self.build_chunk_references(request, found, Span(grant.start, grant.stop), call.start)
         return Response(200, body=encode(references))
 
     async def get_blocks(self, request: Request, message: bytes) -> Response:
@@ -103,14 +105,14 @@ class EdgeChunkServer:
         async def stream() -> AsyncIterator[AsyncIterator[Buffer]]:
             async with (
                 self._reader.open(found, start, stop, trace_id=request.request_id) as blocks,
-                aclosing(_prepend(hashes, blocks)) as pieces,
+                aclosing(_prepend_to_stream(hashes, blocks)) as pieces,
             ):
                 yield pieces
 
         return Response(200, stream=stream, length=len(hashes) + stop - start)
 
 
-async def _prepend(first: bytes, rest: AsyncIterator[Buffer]) -> AsyncGenerator[Buffer]:
+async def _prepend_to_stream(first: bytes, rest: AsyncIterator[Buffer]) -> AsyncGenerator[Buffer]:
     yield first
     async for piece in rest:
         yield piece

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from msgspec.structs import replace
 
 from api.core.operations.object_reads import UnencryptedRangeStream
-from api.protocols.origin.calls import EVICTIONS, REPORT, RegistryCallHandlers
+from api.protocols.origin.calls import EVICTIONS, REPORT, EdgeReportAndEvictionHandlers
 from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.protocol import (
     BODY,
@@ -28,7 +28,7 @@ from api.protocols.origin.protocol import (
 )
 from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.rest.errors import status_of
-from api.runtime.http.cache_control import forbids_storing
+from api.runtime.http.cache_control import request_forbids_caching
 from api.runtime.http.messages import Handler, Request, Response
 from cluster.errors import Refused, TrilithError
 
@@ -42,7 +42,7 @@ class EdgeRequestMiddleware:
     handler."""
 
     def __init__(
-        self, handler: Handler, registry: EdgeRegistry, chunks: EdgeChunkServer, own: RegistryCallHandlers
+        self, handler: Handler, registry: EdgeRegistry, chunks: EdgeChunkServer, own: EdgeReportAndEvictionHandlers
     ) -> None:
         self._handler = handler
         self._registry = registry
@@ -75,28 +75,28 @@ class EdgeRequestMiddleware:
         """Handle a request that `admit` has returned: a direct request, a forwarded request, or an edge's own call."""
         if not request.edge:
             return self._handler(request)
-        return self._handle_call(request) if CALL in request.headers else self._handle_forwarded(request)
+        return self._handle_edge_call(request) if CALL in request.headers else self._handle_forwarded_request(request)
 
-    async def _handle_forwarded(self, request: Request) -> Response:
+    async def _handle_forwarded_request(self, request: Request) -> Response:
         # Remove the edge's headers, because a signature error would echo any header that the client claims to have
         # signed.
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READ_METHODS:
             await self._registry.authenticate(request.headers[CREDENTIAL], request.deadline, fresh=False)
-        if forbids_storing(request.headers):  # without cache tags and chunk references, the edge caches nothing
+        if request_forbids_caching(request.headers):  # without cache tags and chunk references, the edge caches nothing
             return response.with_headers(((BODY, "content"),))
         if request.notes.cache_tags and response.status in (200, 206, 304):
             response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
         content, reads_frames = response.stream, request.headers.get(FRAMES) == "zstd"
         if not isinstance(content, UnencryptedRangeStream) or (not reads_frames and content.found.version.saved_bytes):
             return response.with_headers(((BODY, "content"),))
-        body = encode(await self.chunks.build_references(request, content.found, content.span))
+        body = encode(await self.chunks.build_chunk_references(request, content.found, content.span))
         return Response(
             response.status, (*response.headers, (BODY, "references")), body, None, None, response.error_code
         )
 
-    async def _handle_call(self, request: Request) -> Response:
+    async def _handle_edge_call(self, request: Request) -> Response:
         request.notes.operation = "EdgeCall"
         name = request.headers[CALL]
         try:

@@ -79,7 +79,7 @@ class Reference(ChunkRef, frozen=True, array_like=True):
     def stored_range(self, start: int, stop: int) -> tuple[int, int]:
         """Return the range of stored, possibly compressed bytes that contains the bytes [start, stop) of the chunk's
         content."""
-        return (start, stop) if self.frames is None else self.frames.stored_range(start, stop)
+        return (start, stop) if self.frames is None else self.frames.stored_byte_range(start, stop)
 
 
 class References(msgspec.Struct, frozen=True, array_like=True):

@@ -51,7 +51,9 @@ class EdgeRegistry:
         """
         name, _, secret = credential.partition(":")
         digest, (known, revision) = hash_secret(secret), self._digests.get(name, (b"", 0))
-        is_current = not fresh and self._meta.access_changes.are_unchanged_since((edge_subject(name),), revision)
+        is_current = not fresh and self._meta.access_changes.are_rules_unchanged_since_revision(
+            (edge_subject(name),), revision
+        )
         if is_current and hmac.compare_digest(digest, known):
             return name
         found = await read_edges(MetaCalls(self._meta, until=deadline), name)
@@ -66,7 +68,7 @@ class EdgeRegistry:
             "InvalidEdgeToken", "the cluster does not recognize this edge's token; the edge may have been removed"
         )
 
-    async def store_report(self, name: str, report: EdgeReport, deadline: float) -> None:
+    async def store_edge_report(self, name: str, report: EdgeReport, deadline: float) -> None:
         """Store the report of an authenticated edge, unless its previous report is very recent."""
         now = trio.current_time()
         if name not in self._reported_at or now - self._reported_at[name] >= REPORT_S / 2:

@@ -52,7 +52,7 @@ def parse_token(text: str) -> EdgeToken:
     return token
 
 
-def new_secret() -> str:
+def new_edge_secret() -> str:
     return secrets.token_urlsafe(32)
 
 

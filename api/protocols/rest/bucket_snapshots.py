@@ -16,7 +16,7 @@ from api.runtime.http.timestamps import iso_time
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.bucket_snapshots import Point, Schedule, Snapshot, alias_of
+from metaraft.protocol.bucket_snapshots import Point, Schedule, Snapshot, bucket_alias_for_past_state
 from metaraft.protocol.commands.bucket_snapshots import RemoveSnapshot, SetHistory, SetSchedules
 from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
@@ -69,7 +69,7 @@ class SnapshotHandlers:
     @described("remove_snapshot")
     async def remove(self, request: RestRequest) -> Response:
         """Remove a snapshot. Returns 204. Data that only this snapshot preserved is freed in the background."""
-        await self._snapshots.commit_change(RemoveSnapshot(request.bucket, request.label), request.call)
+        await self._snapshots.commit_snapshot_command(RemoveSnapshot(request.bucket, request.label), request.call)
         return Response(204)
 
     @described(body=schema.NewHistory)
@@ -77,14 +77,14 @@ class SnapshotHandlers:
         """Keep every state of the bucket for the given time window. Returns 204. Shortening the window discards the
         older history."""
         new = await request.json(schema.NewHistory, 'like {"window_s": 604800}')
-        await self._snapshots.commit_change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
+        await self._snapshots.commit_snapshot_command(SetHistory(request.bucket, 1000 * new.window_s), request.call)
         return Response(204)
 
     @described()
     async def delete_history(self, request: RestRequest) -> Response:
         """Turn off the bucket's history. Returns 204. Data that only the history preserved is freed in the
         background."""
-        await self._snapshots.commit_change(SetHistory(request.bucket, 0), request.call)
+        await self._snapshots.commit_snapshot_command(SetHistory(request.bucket, 0), request.call)
         return Response(204)
 
     @described(body=schema.NewSchedules)
@@ -92,7 +92,7 @@ class SnapshotHandlers:
         """Replace all snapshot schedules of the bucket. Returns 204. The snapshots of a removed schedule are kept."""
         new = await request.json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
         schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
-        await self._snapshots.commit_change(SetSchedules(request.bucket, schedules), request.call)
+        await self._snapshots.commit_snapshot_command(SetSchedules(request.bucket, schedules), request.call)
         return Response(204)
 
     @described("erase_key", returns=schema.KeyErased)
@@ -104,10 +104,10 @@ class SnapshotHandlers:
     @described("get_alias", returns=schema.Alias)
     async def alias(self, request: RestRequest) -> Response:
         """Get the name of the read-only bucket (alias) that shows a snapshot or a time in the history."""
-        bucket, point, time_ms = await self._snapshots.resolve_with_time(
+        bucket, point, time_ms = await self._snapshots.resolve_point_and_timestamp(
             request.bucket, require_snapshot_or_time_parameter(request, "at"), request.call
         )
-        return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
+        return json_response(200, schema.Alias(bucket_alias_for_past_state(bucket, point), iso_time(time_ms)))
 
 
 def require_snapshot_or_time_parameter(request: RestRequest, name: str) -> str:
@@ -121,7 +121,7 @@ def require_snapshot_or_time_parameter(request: RestRequest, name: str) -> str:
 def _snapshot_entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEntry:
     return schema.SnapshotEntry(
         label=snapshot.label,
-        alias=alias_of(bucket, Point(revision=snapshot.revision)),
+        alias=bucket_alias_for_past_state(bucket, Point(revision=snapshot.revision)),
         created=iso_time(snapshot.created_ms),
         scheduled=bool(snapshot.every_ms),
         objects=snapshot.usage.objects,
@@ -151,8 +151,10 @@ class DiffHandler:
         bucket, query, call = request.bucket, request.query, request.call
         await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
         validate_key_fragment("prefix", prefix := query.get("prefix", ""))
-        old = await self._snapshots.resolve_point(bucket, require_snapshot_or_time_parameter(request, "from"), call)
-        new = await self._snapshots.resolve_point(bucket, query["to"], call) if query.get("to") else None
+        old = await self._snapshots.resolve_point_in_time(
+            bucket, require_snapshot_or_time_parameter(request, "from"), call
+        )
+        new = await self._snapshots.resolve_point_in_time(bucket, query["to"], call) if query.get("to") else None
         scope = ("diff", bucket, prefix, repr(old), repr(new))
         after, limit = parse_start_marker(self._cursors, query, scope), parse_page_limit(query, LIST_LIMIT_MAX)
         found = await self._listing.list_differences(DiffBucket(bucket, old, new, prefix, after, limit), call)

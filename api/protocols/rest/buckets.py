@@ -93,13 +93,15 @@ class BucketHandlers:
         """Return the redundancy scheme in the request body, or None. Raises Refused (InvalidArgument) if the cluster's
         disks cannot support it."""
         body = await request.maybe_json(NewScheme, what) or NewScheme()
-        return await self._buckets.choose_scheme(body.copies, body.coded, request.call)
+        return await self._buckets.choose_redundancy_scheme(body.copies, body.coded, request.call)
 
     async def _parse_scheme_from_query(self, request: RestRequest) -> Scheme | None:
         copies, coded = request.query.get("copies"), request.query.get("coded")
         if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
             raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
-        return await self._buckets.choose_scheme(None if copies is None else int(copies), coded, request.call)
+        return await self._buckets.choose_redundancy_scheme(
+            None if copies is None else int(copies), coded, request.call
+        )
 
     @described()
     async def plan_bucket(self, request: RestRequest) -> Response:
@@ -167,7 +169,7 @@ class BucketHandlers:
             request.bucket, scheme, request.call, encrypt=parse_boolean_parameter(query, "encrypt")
         )
         bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
-        return json_response(200, descriptions.rewrite_plan(plan, bytes_per_s, self._horizon_s))
+        return json_response(200, descriptions.rewrite_plan_to_json(plan, bytes_per_s, self._horizon_s))
 
     @described(status=202)
     async def encrypt_existing(self, request: RestRequest) -> Response:
@@ -179,7 +181,7 @@ class BucketHandlers:
     async def get_compression(self, request: RestRequest) -> Response:
         """Get a bucket's compression settings."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.bucket_compression(found.bucket))
+        return json_response(200, descriptions.compression_settings_to_json(found.bucket))
 
     @described(body=NewCompression, returns=schema.BucketCompression)
     async def put_compression(self, request: RestRequest) -> Response:
@@ -215,7 +217,7 @@ class BucketHandlers:
         """Get a bucket's default Cache-Control, and whether edges may serve its objects without contacting the
         origin."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.bucket_caching(found.bucket))
+        return json_response(200, descriptions.caching_settings_to_json(found.bucket))
 
     @described(body=NewCaching | None, returns=schema.BucketCaching)
     async def put_caching(self, request: RestRequest) -> Response:
@@ -260,7 +262,7 @@ class BucketHandlers:
         """Change the bucket's access mode."""
         what = "an access mode, which is private, public-read or authenticated-read"
         body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
-        return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))
+        return json_response(200, await self._access.set_access_mode(request.bucket, body.access, request.call))
 
     @described("make_public", body=NewPublicFolder | None, returns=AccessReport)
     async def put_public(self, request: RestRequest) -> Response:

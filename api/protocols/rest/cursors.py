@@ -33,7 +33,7 @@ class Cursors:
 
     def seal(self, scope: tuple[str, ...], marker: str) -> str:
         """Return an opaque, authenticated cursor for `marker`. `scope` has the parameters that identify the listing."""
-        raw = _mac(self._keys[0], scope, marker) + marker.encode()
+        raw = _compute_cursor_mac(self._keys[0], scope, marker) + marker.encode()
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
     def open(self, scope: tuple[str, ...], cursor: str) -> str:
@@ -46,12 +46,14 @@ class Cursors:
             marker = raw[_MAC_BYTES:].decode()
         except (binascii.Error, ValueError):
             raise _invalid_cursor_error() from None
-        if not any(hmac.compare_digest(raw[:_MAC_BYTES], _mac(key, scope, marker)) for key in self._keys):
+        if not any(
+            hmac.compare_digest(raw[:_MAC_BYTES], _compute_cursor_mac(key, scope, marker)) for key in self._keys
+        ):
             raise _invalid_cursor_error()
         return marker
 
 
-def _mac(key: bytes, scope: tuple[str, ...], marker: str) -> bytes:
+def _compute_cursor_mac(key: bytes, scope: tuple[str, ...], marker: str) -> bytes:
     return blake3(msgspec.msgpack.encode((scope, marker)), key=key).digest(_MAC_BYTES)
 
 

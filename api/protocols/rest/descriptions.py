@@ -98,11 +98,11 @@ def object_metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidde
         lock_hidden=is_hidden or msgspec.UNSET,
         encryption=msgspec.UNSET if version.encryption is None else _object_encryption(version.encryption),
         replication=replication_status(found.bucket, version) or msgspec.UNSET,
-        storage_class=_omit_standard_class(storage_class_name(version)),
+        storage_class=_storage_class_unless_standard(storage_class_name(version)),
     )
 
 
-def _omit_standard_class(name: str) -> str | msgspec.UnsetType:
+def _storage_class_unless_standard(name: str) -> str | msgspec.UnsetType:
     return msgspec.UNSET if name == STANDARD else name
 
 
@@ -135,7 +135,7 @@ def object_entry(listed: ListedObject, *, is_unreadable: bool = False) -> Object
         content_type=listed.content_type,
         created=iso_time(listed.created_ms),
         revision=listed.revision,
-        storage_class=_omit_standard_class(listed.storage_class),
+        storage_class=_storage_class_unless_standard(listed.storage_class),
         unreadable=is_unreadable or msgspec.UNSET,
     )
 
@@ -152,7 +152,7 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
         sha256=checksum_hex(listed.checksums, "SHA256"),
         created=iso_time(listed.created_ms),
         revision=listed.revision,
-        storage_class=_omit_standard_class(listed.storage_class),
+        storage_class=_storage_class_unless_standard(listed.storage_class),
     )
 
 
@@ -169,18 +169,18 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         bucket.feed or msgspec.UNSET,
         (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
         coded=_format_erasure_coding(bucket.scheme),
-        caching=bucket_caching(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
+        caching=caching_settings_to_json(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
         keeps_past=bool(bucket.snapshot or bucket.history_ms) or msgspec.UNSET,
-        compression=msgspec.UNSET if bucket.compression == NO_COMPRESSION else bucket_compression(bucket),
+        compression=msgspec.UNSET if bucket.compression == NO_COMPRESSION else compression_settings_to_json(bucket),
     )
 
 
-def bucket_compression(bucket: Bucket) -> BucketCompression:
+def compression_settings_to_json(bucket: Bucket) -> BucketCompression:
     """Return the JSON for a bucket's compression settings."""
     return BucketCompression(bucket.compression.plain, bucket.compression.encrypted, bucket.compression.existing)
 
 
-def bucket_caching(bucket: Bucket) -> BucketCaching:
+def caching_settings_to_json(bucket: Bucket) -> BucketCaching:
     """Return the JSON for a bucket's caching settings."""
     return BucketCaching(bucket.cache_control, bucket.edge_responses)
 
@@ -206,7 +206,7 @@ def _rewrite_progress(found: BucketFound) -> Rewriting | msgspec.UnsetType:
     return Rewriting(sums.left, left_bytes, sums.done, done_bytes, sums.failed, sums.failure, sums.obstacle)
 
 
-def rewrite_plan(plan: PredictedRewriteEffect, bytes_per_s: int, horizon_s: float) -> RewritePlan:
+def rewrite_plan_to_json(plan: PredictedRewriteEffect, bytes_per_s: int, horizon_s: float) -> RewritePlan:
     """Return the JSON for a plan to rewrite a bucket's objects.
 
     The estimates assume that the steward writes `bytes_per_s`, and that replaced chunks are freed after `horizon_s`
@@ -255,7 +255,7 @@ def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
     )
 
 
-def bucket_lock(lock: BucketLock | None) -> ObjectLock:
+def object_lock_config_to_json(lock: BucketLock | None) -> ObjectLock:
     """Return the JSON for a bucket's object lock configuration."""
     if lock is None or (default := lock.default) is None:
         return ObjectLock(lock is not None, None)

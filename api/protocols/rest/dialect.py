@@ -17,7 +17,7 @@ from api.core.access.principal import ConditionValues, Context, Principal, acces
 from api.core.operations.names import decode_key
 from api.core.operations.operations import Operations
 from api.core.operations.permissions.bucket_access import BucketAccess
-from api.core.operations.quotas import require_operator
+from api.core.operations.quotas import require_quota_administrator
 from api.core.operations.transactions.transactions import Transactions
 from api.core.operations.values import ObjectToCopy, maybe_parse_upload_id
 from api.protocols.rest.bodies import json_response
@@ -53,7 +53,7 @@ from api.protocols.rest.websites import WebsiteHandlers
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.storage_classes import STORAGE_CLASS
 from api.runtime.openapi.document import Json, Route, build_document
-from api.runtime.openapi.operations import Operation, operation_of
+from api.runtime.openapi.operations import Operation, openapi_operation_of
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import Limits
@@ -147,7 +147,7 @@ class RestDialect:
         principal, request, _ = await self._authenticator.authenticate_request(request)
         headers = request.headers
         if route is None or request.method not in methods:
-            return self._handle_unrouted(request, principal, methods)
+            return self._handle_unrouted_request(request, principal, methods)
         request.notes.operation = f"rest:{request.method} {route.target}"
         action, handler, parameters = methods[request.method]
         try:
@@ -172,7 +172,7 @@ class RestDialect:
             request, bucket, key, upload, part, query, call, context, self._json_bytes_max, label
         )
         if request.method == "PUT" and route.target in _ADMIN_ACTIONS and principal.kind != "anonymous":
-            await self._check_administrator(route.target, call, context)
+            await self._record_if_caller_is_admin(route.target, call, context)
         source = await self._authorize(rest_request, route.target, action, version)
         reject_unknown_parameters(query, *parameters)
         refuse_lock_headers(headers)
@@ -200,7 +200,7 @@ class RestDialect:
             principal, request, _ = await self._authenticator.authenticate_request(request)
             context = Context(request.client, partial(common_condition_keys, request, time.time()))
         if request.method not in methods or principal.kind == "anonymous":
-            return self._handle_unrouted(request, principal, methods)
+            return self._handle_unrouted_request(request, principal, methods)
         request.notes.operation = "rest:POST transactions"
         reject_unknown_parameters(parse_query(request.query))
         refuse_lock_headers(request.headers)
@@ -210,7 +210,7 @@ class RestDialect:
         rest_request = RestRequest(request, "", "", "", "", {}, call, context, self._json_bytes_max)
         return await methods[request.method][1](rest_request)
 
-    def _handle_unrouted(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
+    def _handle_unrouted_request(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
         """Handle a request that matches no route: serve the OpenAPI document at `/openapi.json`, and raise Refused for
         anything else."""
         if principal.kind == "anonymous":  # do not reveal to anonymous callers which paths exist
@@ -231,7 +231,7 @@ class RestDialect:
             )
             for target, methods in self.table.items()
             for method, (action, handler, query) in methods.items()
-            if (operation := operation_of(handler)) is not None
+            if (operation := openapi_operation_of(handler)) is not None
         ]
         text = (
             "Manage the buckets and objects of a Trilith cluster. This API is served on the object port, "
@@ -239,7 +239,7 @@ class RestDialect:
         )
         return build_document("Trilith REST API", text, routes, ErrorBody)
 
-    async def _check_administrator(self, target: Target, call: Call, context: Context) -> None:
+    async def _record_if_caller_is_admin(self, target: Target, call: Call, context: Context) -> None:
         """Record in `call` whether the caller has the administrative permission for this route.
 
         Raises Refused (AccessDenied) if a caller without that permission tries to change a quota or a rate limit.
@@ -247,7 +247,8 @@ class RestDialect:
         with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_ADMIN_ACTIONS[target], call, context)
         if target in ("quota", "limits"):
-            require_operator(call)  # checked first, because a denied S3 action would suggest that granting it is enough
+            # Checked first, because a denied S3 action would suggest that granting it is enough.
+            require_quota_administrator(call)
 
     async def _authorize(
         self, request: RestRequest, target: Target, action: str, version: VersionSelector | None
@@ -264,7 +265,7 @@ class RestDialect:
                 or target in _ROUTES_AUTHORIZED_BY_HANDLER
                 or (target, request.http.method) == _PUT_INVENTORY_ROUTE
             ):
-                await self._authorizer.authorize_any((action,), bucket, call)
+                await self._authorizer.authorize_any_of_actions((action,), bucket, call)
             else:
                 await require(action, bucket, key, call, context, version, upload=maybe_parse_upload_id(request.upload))
         except Refused as error:

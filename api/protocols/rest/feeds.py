@@ -91,7 +91,7 @@ class FeedHandlers:
         bucket = await self._feeds.find_bucket(request.bucket, call)
         is_guest = await self._has_only_public_access(request)
         since = None if is_guest and since == "start" else since
-        query = ReadChanges(bucket.bucket_id, *self._parse_since(bucket, since), prefix, limit)
+        query = ReadChanges(bucket.bucket_id, *self._parse_since_parameter(bucket, since), prefix, limit)
         admitted = self._access_revision_of_cursor(since) if is_guest else None
         try:
             found = await self._feeds.read_changes(bucket, query, wait_s, call)
@@ -101,9 +101,11 @@ class FeedHandlers:
                     "CursorExpired", f"{error.message}, so the changes after the cursor were not recorded"
                 ) from None
             raise
-        if admitted is not None and not self._authorizer.has_same_rules(bucket.name, admitted):
+        if admitted is not None and not self._authorizer.are_bucket_rules_unchanged(bucket.name, admitted):
             raise Refused("CursorExpired", "the access rules of the bucket have changed since the cursor was issued")
-        cursor = partial(self._format_guest_cursor, self._authorizer.revision) if is_guest else self._format_cursor
+        cursor = (
+            partial(self._format_public_reader_cursor, self._authorizer.revision) if is_guest else self._format_cursor
+        )
         name = ObjectName(request.bucket, "")
         with_origin = bool(found.changes) and await self._authorizer.allows(ORIGIN_ACTION, name, call, request.context)
         entries = [
@@ -139,11 +141,11 @@ class FeedHandlers:
             f"reading the earlier changes of a public bucket requires the permission {_PAST_ACTIONS[0]}",
         )
 
-    def _format_guest_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
+    def _format_public_reader_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
         cursor = self._format_cursor(bucket, revision)
         return f"{cursor}.{self._cursors.seal(('feed', cursor), str(access_revision))}"
 
-    def _parse_since(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
+    def _parse_since_parameter(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
         """Parse `since` into (revision, time in milliseconds), of which at most one is set.
 
         Raises Refused: InvalidCursor if it is malformed, CursorExpired if it belongs to another bucket or cluster.

@@ -140,7 +140,7 @@ def parse_copy_source(headers: Mapping[str, str]) -> ObjectToCopy:
     )
 
 
-def replaces_metadata(headers: Mapping[str, str]) -> bool:
+def copy_replaces_metadata(headers: Mapping[str, str]) -> bool:
     """Return whether a copy gets its metadata from the request instead of the source. Raises Refused (InvalidArgument)
     for an unknown directive."""
     directive = headers.get(METADATA_DIRECTIVE, "COPY").upper()

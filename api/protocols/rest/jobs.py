@@ -53,7 +53,7 @@ class JobHandlers:
         Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
         `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
         """
-        job = await self._jobs.start(await self._parse_and_authorize_job(request), _caller_with_context(request))
+        job = await self._jobs.start(await self._parse_and_authorize_job(request), _call_with_policy_context(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))
 
     @described("plan_job", body=JobOrder, returns=PlanPage)
@@ -62,7 +62,9 @@ class JobHandlers:
         scope, cursor = await self._parse_and_authorize_job(request), request.query.get("cursor")
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
         after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
-        batch = await self._jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _caller_with_context(request))
+        batch = await self._jobs.plan(
+            scope, after, _decode_reserved(reserved or "{}"), _call_with_policy_context(request)
+        )
         counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
         counts.weaker = batch.weaker
         steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
@@ -83,15 +85,15 @@ class JobHandlers:
         order: JobOrder
         order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
         reads_snapshots = not isinstance(order, RenameOrder)
-        await self._jobs.authorize_source(
-            bucket, order.prefix, _caller_with_context(request), reads_snapshots=reads_snapshots
+        await self._jobs.authorize_source_listing(
+            bucket, order.prefix, _call_with_policy_context(request), reads_snapshots=reads_snapshots
         )
         match order:
             case RestoreOrder(to, prefix, keep_new):
-                point = await self._snapshots.resolve_point(bucket, to, request.call)
+                point = await self._snapshots.resolve_point_in_time(bucket, to, request.call)
                 return JobScope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
             case CloneOrder(into, at, prefix):
-                origin = None if at is None else await self._snapshots.resolve_point(bucket, at, request.call)
+                origin = None if at is None else await self._snapshots.resolve_point_in_time(bucket, at, request.call)
                 return JobScope("clone", bucket, origin, prefix, into, prefix)
             case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
                 return JobScope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
@@ -100,14 +102,17 @@ class JobHandlers:
     async def list(self, request: RestRequest) -> Response:
         """List the running and recently finished jobs that the caller has started, or whose source the caller may
         list."""
-        jobs = await self._jobs.list(request.bucket, _caller_with_context(request))
+        jobs = await self._jobs.list(request.bucket, _call_with_policy_context(request))
         return json_response(200, JobList([*map(job_entry, jobs)]))
 
     @described("get_job", returns=JobEntry)
     async def get(self, request: RestRequest) -> Response:
         """Get the state of one job. It must be a job that the caller may list."""
         return json_response(
-            200, job_entry(await self._jobs.find(request.bucket, _parse_job_id(request), _caller_with_context(request)))
+            200,
+            job_entry(
+                await self._jobs.find(request.bucket, _parse_job_id(request), _call_with_policy_context(request))
+            ),
         )
 
     @described("cancel_job", returns=JobEntry)
@@ -116,11 +121,13 @@ class JobHandlers:
         `trilith:ManageSnapshots`."""
         return json_response(
             200,
-            job_entry(await self._jobs.cancel(request.bucket, _parse_job_id(request), _caller_with_context(request))),
+            job_entry(
+                await self._jobs.cancel(request.bucket, _parse_job_id(request), _call_with_policy_context(request))
+            ),
         )
 
 
-def _caller_with_context(request: RestRequest) -> CallWithContext:
+def _call_with_policy_context(request: RestRequest) -> CallWithContext:
     return CallWithContext(request.call, request.context)
 
 

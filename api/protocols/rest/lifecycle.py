@@ -120,7 +120,7 @@ class LifecycleHandlers:
         days = _parse_integer("days", query.get("days", "0"), _DAYS_DIGITS_MAX)
         scope = ("lifecycle", request.bucket, blake3(msgspec.msgpack.encode(configuration)).hexdigest())
         cursor = bytes.fromhex(self._cursors.open(scope, query["cursor"])) if "cursor" in query else b""
-        page = await self._lifecycles.plan(request.bucket, configuration, cursor, days, request.call)
+        page = await self._lifecycles.dry_run_rules(request.bucket, configuration, cursor, days, request.call)
         after = None if page.cursor is None else self._cursors.seal(scope, page.cursor.hex())
         return json_response(
             200, PlanPage([_planned_action_entry(due) for due in page.due], page.rows, page.locked, after)

@@ -56,7 +56,7 @@ class LinkHandlers:
     @described("list_links", returns=LinkList)
     async def all(self, request: RestRequest) -> Response:
         """List the share links that have not expired."""
-        found = await self._links.list_visible(request.bucket, request.call, request.context)
+        found = await self._links.list_links_visible_to_caller(request.bucket, request.call, request.context)
         return json_response(200, LinkList([self._link_entry(request, link) for link in found]))
 
     @described("create_link", body=NewLink, returns=LinkEntry, status=201)
@@ -76,5 +76,5 @@ class LinkHandlers:
     def _link_entry(self, request: RestRequest, link: Link) -> LinkEntry:
         times = iso_time(link.created_s * 1000), iso_time(link.expires_s * 1000) if link.expires_s else None
         owner = link.owner.rpartition("/" if "/" in link.owner else ":")[2]
-        path = self._links.path_for_creator(request.bucket, link, request.call.principal)
+        path = self._links.url_path_if_link_creator(request.bucket, link, request.call.principal)
         return LinkEntry(link.id, link.key, link.version, owner, *times, path)

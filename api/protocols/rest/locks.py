@@ -54,7 +54,7 @@ class LockHandlers:
     async def get(self, request: RestRequest) -> Response:
         """Get whether a bucket has object lock, and its default retention."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.bucket_lock(found.bucket.lock))
+        return json_response(200, descriptions.object_lock_config_to_json(found.bucket.lock))
 
     @described("put_lock", body=NewLock, returns=schema.ObjectLock)
     async def put(self, request: RestRequest) -> Response:
@@ -63,8 +63,8 @@ class LockHandlers:
         default = None if new is None else DefaultRetention(new.mode, new.days, new.years)
         if default is not None and (reason := default.invalid()) is not None:
             raise Refused("InvalidRetentionPeriod", reason)
-        await self._buckets.set_lock(request.bucket, BucketLock(default), request.call)
-        return json_response(200, descriptions.bucket_lock(BucketLock(default)))
+        await self._buckets.set_object_lock(request.bucket, BucketLock(default), request.call)
+        return json_response(200, descriptions.object_lock_config_to_json(BucketLock(default)))
 
     @described(body=NewRetention)
     async def put_retention(self, request: RestRequest) -> Response:
@@ -81,7 +81,7 @@ class LockHandlers:
         return await self._set_retention(request, None)
 
     async def _set_retention(self, request: RestRequest, retention: Retention | None) -> Response:
-        name, context = await self._authorize(request, "s3:PutObjectRetention", Lock(retention))
+        name, context = await self._authorize_lock_change(request, "s3:PutObjectRetention", Lock(retention))
         bypass = parse_boolean_parameter(request.query, "bypass") and await may_bypass_governance(
             self._authorizer, name, request.call, context
         )
@@ -91,18 +91,18 @@ class LockHandlers:
     @described()
     async def put_hold(self, request: RestRequest) -> Response:
         """Set a legal hold on an object version. Returns 204."""
-        return await self._set_hold(request, hold=True)
+        return await self._set_legal_hold(request, hold=True)
 
     @described()
     async def delete_hold(self, request: RestRequest) -> Response:
         """Remove the legal hold from an object version. Returns 204."""
-        return await self._set_hold(request, hold=False)
+        return await self._set_legal_hold(request, hold=False)
 
-    async def _set_hold(self, request: RestRequest, *, hold: bool) -> Response:
-        name, _ = await self._authorize(request, "s3:PutObjectLegalHold", Lock(hold=hold))
+    async def _set_legal_hold(self, request: RestRequest, *, hold: bool) -> Response:
+        name, _ = await self._authorize_lock_change(request, "s3:PutObjectLegalHold", Lock(hold=hold))
         return Response(204, tuple(version_headers(await self._objects.set_legal_hold(name, hold, request.call))))
 
-    async def _authorize(self, request: RestRequest, action: str, lock: Lock) -> tuple[ObjectName, Context]:
+    async def _authorize_lock_change(self, request: RestRequest, action: str, lock: Lock) -> tuple[ObjectName, Context]:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         context = request.context.with_condition_keys(lock_condition_keys(lock, time.time()))
         await self._authorizer.require(action, name.bucket, name.key, request.call, context, name.which)

@@ -4,7 +4,7 @@ from functools import partial
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.cache_headers import HEADERS_REPEATED_IN_304, with_cache_headers
-from api.core.access.locks import may_bypass_governance, may_read_entire_lock, visible_lock
+from api.core.access.locks import may_bypass_governance, may_read_entire_lock, object_lock_visible_to_caller
 from api.core.encryption.headers import (
     SOURCE_CUSTOMER,
     encryption_headers,
@@ -20,26 +20,26 @@ from api.protocols.rest.headers import (
     COPY_SOURCE,
     METADATA_PREFIX,
     check_body_size,
+    copy_replaces_metadata,
     expected_digests,
     parse_boolean_parameter,
     parse_copy_source,
     parse_object_metadata,
-    replaces_metadata,
     requested_version,
 )
 from api.protocols.rest.request import RestRequest
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
-    deciding_header,
+    deciding_condition_header,
     evaluate_read_conditions,
     http_date,
+    if_range_allows_range,
     parse_conditions,
     precondition_failed,
-    range_applies,
 )
 from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
-from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
+from api.runtime.http.ranges import Span, content_range, parse_range, requested_start_and_length
 from api.runtime.http.storage_classes import requested_storage_class, storage_class_headers
 from api.runtime.openapi.operations import described
 from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJECT_HEADERS
@@ -70,7 +70,7 @@ class ObjectHandlers:
         headers = request.headers
         condition = parse_conditions(headers)
         if COPY_SOURCE in headers:
-            return await self._copy(request)
+            return await self._copy_object(request)
         expected = expected_digests(headers)
         if "content-range" in headers:
             raise Refused(
@@ -92,7 +92,7 @@ class ObjectHandlers:
         )
         return object_written_response(written)
 
-    async def _copy(self, request: RestRequest) -> Response:
+    async def _copy_object(self, request: RestRequest) -> Response:
         headers = request.headers
         require_no_body(request.http, f"a request with {COPY_SOURCE}")
         source = parse_copy_source(headers)
@@ -101,7 +101,9 @@ class ObjectHandlers:
             source,
             (request.bucket, request.key),
             NewObject(
-                MetadataChanges(parse_object_metadata(headers, self._limits) if replaces_metadata(headers) else None),
+                MetadataChanges(
+                    parse_object_metadata(headers, self._limits) if copy_replaces_metadata(headers) else None
+                ),
                 encryption=parse_encryption_headers(request.http),
                 storage_class=requested_storage_class(headers),
             ),
@@ -125,7 +127,7 @@ class ObjectHandlers:
         headers, key = request.headers, request.key
         head = request.http.method == "HEAD"
         as_json = "metadata" in request.query
-        offset, length = range_hint(headers.get("range"))
+        offset, length = requested_start_and_length(headers.get("range"))
         found = await self._objects.find(
             request.bucket,
             key,
@@ -135,7 +137,7 @@ class ObjectHandlers:
             offset=offset,
             length=length,
         )
-        unlocked = await self._unlock(request, found)
+        unlocked = await self._decrypt_object_key_if_needed(request, found)
         found, version = unlocked.found, unlocked.found.version
         fields = with_cache_headers(_object_headers(found), found, headers, request.call)
         for name in CONDITION_HEADERS:
@@ -143,18 +145,21 @@ class ObjectHandlers:
                 condition = parse_conditions(headers)
                 match evaluate_read_conditions(condition, version.etag, version.created_ms):
                     case "failed":
-                        raise precondition_failed(key, deciding_header(condition, "failed"))
+                        raise precondition_failed(key, deciding_condition_header(condition, "failed"))
                     case "not_modified":
                         return Response(
                             304,
-                            (*_validator_headers(found), *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304)),
+                            (
+                                *_cache_validator_headers(found),
+                                *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304),
+                            ),
                         )
                     case "go":
                         break
         if as_json:
             return await self._metadata_response(request, found)
         span: Span | None = None
-        if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
+        if "range" in headers and if_range_allows_range(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
         fields += encryption_headers(unlocked.encryption)
         status = 200
@@ -171,7 +176,7 @@ class ObjectHandlers:
             return Response(status, tuple(fields), content, length=length)
         return Response(status, tuple(fields), stream=content, length=length)
 
-    async def _unlock(self, request: RestRequest, found: ObjectFound) -> UnlockedVersion:
+    async def _decrypt_object_key_if_needed(self, request: RestRequest, found: ObjectFound) -> UnlockedVersion:
         """Obtain the decryption key of an encrypted object, if the request needs it.
 
         A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
@@ -191,9 +196,9 @@ class ObjectHandlers:
             self._authorizer, name, call, context
         )
         if is_hidden:
-            lock = await visible_lock(self._authorizer, name, lock, call, context)
+            lock = await object_lock_visible_to_caller(self._authorizer, name, lock, call, context)
         described = descriptions.object_metadata(name.key, found, lock, is_hidden=is_hidden)
-        if requests_content_check(request.headers) and await self._objects.is_unreadable(found, name.key, call):
+        if requests_content_check(request.headers) and await self._objects.is_version_unreadable(found, name.key, call):
             described.unreadable = True
         return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
@@ -215,7 +220,7 @@ def _version_headers(found: ObjectFound) -> list[tuple[str, str]]:
     return version_headers(reported_version_id(found.bucket, found.version))
 
 
-def _validator_headers(found: ObjectFound) -> list[tuple[str, str]]:
+def _cache_validator_headers(found: ObjectFound) -> list[tuple[str, str]]:
     version = found.version
     modified = http_date(version.created_ms)
     return [("etag", f'"{version.etag}"'), ("last-modified", modified), *_version_headers(found)]

@@ -23,7 +23,7 @@ class QuotaHandlers:
     async def get(self, request: RestRequest) -> Response:
         """Get the quota of the bucket and the quota of its owner."""
         found = await self._buckets.find(request.bucket, request.call)
-        quotas = await self._quotas.for_bucket(found.bucket, request.call)
+        quotas = await self._quotas.quotas_for_bucket(found.bucket, request.call)
         return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
     @described("put_quota", body=schema.QuotaChange, returns=schema.QuotaList)
@@ -48,11 +48,11 @@ class QuotaHandlers:
             f"{schema.RATE_BYTES_MIN}"
         )
         body = await request.json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
-        await self._quotas.set(build_rates_command("bucket", request.bucket, body), request.call)
+        await self._quotas.set(build_rate_limits_command("bucket", request.bucket, body), request.call)
         return await self.get_rates(request)
 
 
-def build_rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRateLimits:
+def build_rate_limits_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRateLimits:
     """Convert a request body with rate limits to a `SetRateLimits` command."""
     return SetRateLimits(
         kind, name, _convert_limit_for_command(change.requests_per_s), _convert_limit_for_command(change.bytes_per_s)

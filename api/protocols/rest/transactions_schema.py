@@ -11,22 +11,22 @@ PATH = "/_trilith/transactions"
 name."""
 
 
-class _Strict(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+class _StrictStruct(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """The base class for JSON types that reject unknown fields, so that a misspelt condition is never silently
     dropped."""
 
 
-class _Conditional(_Strict, frozen=True, kw_only=True):
+class _KeyWithConditions(_StrictStruct, frozen=True, kw_only=True):
     key: str
     if_match: str | UnsetType = UNSET
     if_none_match: str | UnsetType = UNSET
 
 
-class _Operation(_Conditional, frozen=True, kw_only=True, tag_field="op"):
+class _Operation(_KeyWithConditions, frozen=True, kw_only=True, tag_field="op"):
     bucket: str
 
 
-class NewEncryption(_Strict, frozen=True, kw_only=True):
+class NewEncryption(_StrictStruct, frozen=True, kw_only=True):
     """The encryption of a new object, which overrides the bucket's default. `key` is only for `SSE-KMS`."""
 
     mode: Literal["SSE-S3", "SSE-KMS"]
@@ -42,7 +42,7 @@ class _Writing(_Operation, frozen=True, kw_only=True):
     encryption: NewEncryption | None = None
 
 
-class StagedPart(_Strict, frozen=True, kw_only=True):
+class StagedPart(_StrictStruct, frozen=True, kw_only=True):
     """A part of the multipart upload that a put operation completes."""
 
     number: int
@@ -59,7 +59,7 @@ class PutOperation(_Writing, frozen=True, kw_only=True, tag="put"):
     parts: list[StagedPart] | None = None
 
 
-class CopySource(_Conditional, frozen=True, kw_only=True):
+class CopySource(_KeyWithConditions, frozen=True, kw_only=True):
     """The source object of a copy. `bucket` defaults to the destination bucket."""
 
     bucket: str | None = None
@@ -73,7 +73,7 @@ class CopyOperation(_Writing, frozen=True, kw_only=True, tag="copy"):
     source: CopySource
 
 
-class RenameSource(_Conditional, frozen=True, kw_only=True):
+class RenameSource(_KeyWithConditions, frozen=True, kw_only=True):
     """The object that is renamed."""
 
 
@@ -106,7 +106,7 @@ class CheckOperation(_Operation, frozen=True, kw_only=True, tag="check"):
 type AnyOperation = PutOperation | CopyOperation | RenameOperation | DeleteOperation | TagOperation | CheckOperation
 
 
-class Transaction(_Strict, frozen=True, kw_only=True):
+class Transaction(_StrictStruct, frozen=True, kw_only=True):
     """A list of operations that are applied atomically and in order."""
 
     operations: list[AnyOperation]

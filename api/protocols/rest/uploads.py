@@ -91,7 +91,7 @@ class UploadHandlers:
             )
         upload, number = parse_upload_id(request.upload), parse_part_number(request.part)
         if COPY_SOURCE in headers:
-            stored = await self._copy(request, upload, number)
+            stored = await self._copy_part(request, upload, number)
         else:
             stored = await self._parts.put(
                 request.bucket,
@@ -108,7 +108,7 @@ class UploadHandlers:
             200, part_entry(number, stored), ("etag", f'"{stored.etag}"'), *encryption_headers(stored.encryption)
         )
 
-    async def _copy(self, request: RestRequest, upload: bytes, number: int) -> PartStored:
+    async def _copy_part(self, request: RestRequest, upload: bytes, number: int) -> PartStored:
         headers = request.headers
         require_no_body(request.http, f"a request with {COPY_SOURCE}")
         text = headers.get(_COPY_RANGE)

@@ -19,11 +19,11 @@ from api.protocols.s3.buckets.configurations import ConfigurationHandlers
 from api.protocols.s3.buckets.encryption import EncryptionHandlers
 from api.protocols.s3.buckets.inventory import InventoryHandlers
 from api.protocols.s3.buckets.lifecycle import LifecycleHandlers
-from api.protocols.s3.buckets.listening import ListenHandler
+from api.protocols.s3.buckets.listening import BucketEventStreamHandler
 from api.protocols.s3.buckets.listings import ListingHandlers
 from api.protocols.s3.buckets.notifications import NotificationHandlers
 from api.protocols.s3.buckets.replication import ReplicationHandlers
-from api.protocols.s3.cross_origin import CorsHandlers, default_rules
+from api.protocols.s3.cross_origin import CorsHandlers, default_cors_rules
 from api.protocols.s3.dialect import S3Components, S3Dialect
 from api.protocols.s3.formats.regions import Regions
 from api.protocols.s3.minio.extension import Extension
@@ -116,19 +116,23 @@ def build_s3_components(
         authentication=authentication,
         authorizer=authorizer,
         buckets=buckets,
-        cors=CorsHandlers(buckets, default_rules(section)),
+        cors=CorsHandlers(buckets, default_cors_rules(section)),
         posts=posts,
-        listening=ListenHandler(authentication, authorizer, operations, regions, now, with_metadata=section.like_minio),
+        listening=BucketEventStreamHandler(
+            authentication, authorizer, operations, regions, now, with_metadata=section.like_minio
+        ),
         handlers={
-            **BucketHandlers(buckets, NewBucketAuthorizer(acls), regions, originals).by_operation(),
-            **BucketAccessHandlers(acls).by_operation(),
-            **ListingHandlers(buckets, operations.listing, regions, authorizer).by_operation(),
-            **ConfigurationHandlers(buckets).by_operation(),
-            **NotificationHandlers(notifications).by_operation(),
-            **EncryptionHandlers(buckets, operations.rewrites).by_operation(),
-            **LifecycleHandlers(operations.lifecycles).by_operation(),
-            **InventoryHandlers(Inventories(operations.meta, authorizer, keyring, section.like_minio)).by_operation(),
-            **ReplicationHandlers(operations.replications).by_operation(),
+            **BucketHandlers(buckets, NewBucketAuthorizer(acls), regions, originals).handlers_by_operation(),
+            **BucketAccessHandlers(acls).handlers_by_operation(),
+            **ListingHandlers(buckets, operations.listing, regions, authorizer).handlers_by_operation(),
+            **ConfigurationHandlers(buckets).handlers_by_operation(),
+            **NotificationHandlers(notifications).handlers_by_operation(),
+            **EncryptionHandlers(buckets, operations.rewrites).handlers_by_operation(),
+            **LifecycleHandlers(operations.lifecycles).handlers_by_operation(),
+            **InventoryHandlers(
+                Inventories(operations.meta, authorizer, keyring, section.like_minio)
+            ).handlers_by_operation(),
+            **ReplicationHandlers(operations.replications).handlers_by_operation(),
             **build_object_handlers(operations, new_objects, config.limits, long_responses, section.domains),
         },
         domains=section.domains,
@@ -199,5 +203,5 @@ def build_object_handlers(
         "CompleteMultipartUpload": uploads.complete,
         "AbortMultipartUpload": uploads.abort,
         "ListParts": uploads.list_parts,
-        **LockHandlers(operations.buckets, operations.objects, authorizer).by_operation(),
+        **LockHandlers(operations.buckets, operations.objects, authorizer).handlers_by_operation(),
     }

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.call import Call, invocation_id
+from api.core.access.call import Call, sdk_invocation_id
 from api.core.access.principal import Context
 from api.core.operations.buckets import Buckets
 from api.core.operations.settings.tags import TAGS
@@ -22,11 +22,11 @@ from api.protocols.s3.permissions.bucket_tags import authorize_bucket_tagging
 from api.protocols.s3.permissions.condition_keys import request_condition_keys
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.errors import STATUS, invalid_argument, s3_code, s3_message
+from api.protocols.s3.protocol.errors import STATUS, invalid_argument, s3_error_code, s3_error_message
 from api.protocols.s3.protocol.operation import Operation
 from api.protocols.s3.protocol.request import S3Request
-from api.protocols.s3.protocol.responses import no_content, xml_response
-from api.protocols.s3.protocol.unsupported_headers import not_implemented
+from api.protocols.s3.protocol.responses import no_content_response, xml_response
+from api.protocols.s3.protocol.unsupported_headers import not_implemented_error
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.tags import BUCKET_TAGS_MAX, check_tags
 from cluster.errors import Refused, TrilithError, translate_refusal
@@ -45,7 +45,7 @@ def is_s3_control_request(request: Request) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class ControlApi:
+class S3ControlApi:
     """Handles requests of S3 Control. `now` is the wall clock."""
 
     authentication: SignatureAuthentication
@@ -69,16 +69,20 @@ class ControlApi:
 
     async def _authenticate_and_route(self, request: Request) -> S3Request:
         """Authenticate a request, and find its operation and bucket."""
-        sender = await self.authentication.authenticate_control(request)
+        sender = await self.authentication.authenticate_s3_control_request(request)
         name = _OPERATIONS.get(request.method)
         if name is None or not request.path.startswith(_TAGS_PATH):
-            raise not_implemented("an S3 Control operation other than listing, adding or removing bucket tags")
+            raise not_implemented_error("an S3 Control operation other than listing, adding or removing bucket tags")
         request.notes.operation = name
         arn = unquote(request.path.removeprefix(_TAGS_PATH))
         if not arn.startswith(_BUCKET_ARN):
             raise Refused("InvalidURI", f"{arn[:200]!r} is not a bucket ARN; use the form {_BUCKET_ARN}NAME")
         call = Call(
-            sender.principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
+            sender.principal,
+            request.deadline,
+            request.request_id,
+            sdk_invocation_id(request.headers),
+            notes=request.notes,
         )
         context = Context(
             request.client, lambda: request_condition_keys(request, name, {}, sender.signature, self.now())
@@ -86,7 +90,9 @@ class ControlApi:
         operation, bucket = Operation(name, request.method, "bucket"), arn.removeprefix(_BUCKET_ARN)
         return S3Request(request, operation, bucket, "", {}, call, sender.payload, context)
 
-    async def _authorize(self, request: S3Request, added: Mapping[str, str], removed: tuple[str, ...]) -> None:
+    async def _authorize_tagging_operation(
+        self, request: S3Request, added: Mapping[str, str], removed: tuple[str, ...]
+    ) -> None:
         """Check that the caller may perform the tagging operation, and that `x-amz-account-id` is the account of the
         caller or of the bucket's owner. Raises Refused otherwise."""
         await authorize_bucket_tagging(self.authorizer, f"s3:{request.operation.name}", request, added, removed)
@@ -95,7 +101,7 @@ class ControlApi:
             await check_expected_owner(self.buckets, request.bucket, account, request.call)
 
     async def _list_tags(self, request: S3Request) -> Response:
-        await self._authorize(request, {}, ())
+        await self._authorize_tagging_operation(request, {}, ())
         tags = xml.group("Tags", *tag_elements(await TAGS.get(self.buckets, request.bucket, request.call) or {}))
         root = "ListTagsForResourceResult"
         return xml_response(f'{xml.DECLARATION}<{root} xmlns="{_NAMESPACE}">{tags}</{root}>'.encode())
@@ -105,18 +111,18 @@ class ControlApi:
             kept = {key: value for key, value in (tags or {}).items() if key not in removed}
             return check_tags({**kept, **added}, BUCKET_TAGS_MAX) or None
 
-        await self._authorize(request, added, removed)
+        await self._authorize_tagging_operation(request, added, removed)
         # On MethodNotAllowed, Terraform falls back to PutBucketTagging, as it does in AWS regions that lack these
         # operations.
         with translate_refusal("LevelTooLow", "MethodNotAllowed"):
             await TAGS.update(self.buckets, request.bucket, apply_changes, request.call, (dict(added), removed))
-        return no_content()
+        return no_content_response()
 
 
 async def _read_tags_to_add(request: S3Request) -> dict[str, str]:
     """Read the tags to add from the body of a TagResource request."""
     document = await read_document(request, "TagResourceRequest")
-    xml.check_children(document, "Tags")
+    xml.check_child_names(document, "Tags")
     return parse_tags(xml.required_child(document, "Tags"), tags_max=BUCKET_TAGS_MAX)
 
 
@@ -131,8 +137,8 @@ def _parse_tag_keys_to_remove(query: bytes) -> tuple[str, ...]:
 
 def _error_response(error: TrilithError, request_id: str) -> Response:
     """Return an error response in the XML format of S3 Control, which uses S3's error codes."""
-    code = s3_code(error)
-    message = xml.replace_invalid_characters(s3_message(error))
+    code = s3_error_code(error)
+    message = xml.replace_invalid_characters(s3_error_message(error))
     described = xml.group("Error", xml.element("Code", code), xml.element("Message", message))
     body = xml.document("ErrorResponse", [described, xml.element("RequestId", request_id)], namespace=False)
     response = xml_response(body, ("x-error-code", code))

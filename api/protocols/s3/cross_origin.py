@@ -88,7 +88,7 @@ class CorsHandlers:
         return self.default
 
 
-def default_rules(section: S3Config) -> CorsRules:
+def default_cors_rules(section: S3Config) -> CorsRules:
     """Return the CORS rules for buckets that have none of their own.
 
     The common exposed headers are listed by name, because browsers do not treat `*` as a wildcard in requests with
@@ -126,7 +126,7 @@ def cors_headers(rules: Iterable[CorsRule], request: CorsRequest) -> tuple[tuple
         if request.method not in rule.methods:
             continue
         origin = next((pattern for pattern in rule.origins if matches_wildcard(pattern, request.origin)), None)
-        if origin is not None and _allows_headers(rule.headers, request.headers):
+        if origin is not None and _patterns_allow_headers(rule.headers, request.headers):
             return _build_response_headers(rule, request, origin)
     return None
 
@@ -139,7 +139,7 @@ def matches_wildcard(pattern: str, text: str) -> bool:
     return len(text) >= len(before) + len(after) and text.startswith(before) and text.endswith(after)
 
 
-def _allows_headers(patterns: Sequence[str], names: Sequence[str]) -> bool:
+def _patterns_allow_headers(patterns: Sequence[str], names: Sequence[str]) -> bool:
     lower = [pattern.lower() for pattern in patterns]
     exact = {pattern for pattern in lower if "*" not in pattern}
     wildcards = [pattern for pattern in lower if "*" in pattern]

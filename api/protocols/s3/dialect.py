@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.call import Call, invocation_id
+from api.core.access.call import Call, sdk_invocation_id
 from api.core.access.policies.actions import action_for_operation
 from api.core.access.preconditions import headers_need_read_permission
 from api.core.access.principal import ANONYMOUS, Context
@@ -23,8 +23,8 @@ from api.core.operations.names import decode_key, is_possible_bucket_name
 from api.core.operations.values import maybe_parse_upload_id
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.auth.signature import is_signed
-from api.protocols.s3.buckets.listening import ListenHandler, is_listen_request
-from api.protocols.s3.control import ControlApi, is_s3_control_request
+from api.protocols.s3.buckets.listening import BucketEventStreamHandler, is_bucket_event_stream_request
+from api.protocols.s3.control import S3ControlApi, is_s3_control_request
 from api.protocols.s3.cross_origin import CorsHandlers
 from api.protocols.s3.formats.headers import without_empty_headers
 from api.protocols.s3.formats.multipart_form import is_multipart_form
@@ -38,7 +38,7 @@ from api.protocols.s3.objects.post import FormUploadHandler
 from api.protocols.s3.permissions.condition_keys import request_condition_keys
 from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
 from api.protocols.s3.permissions.replicas import authorize_replicated_write
-from api.protocols.s3.protocol.address import Address, resolve_address
+from api.protocols.s3.protocol.address import Address, resolve_bucket_and_key
 from api.protocols.s3.protocol.errors import error_response
 from api.protocols.s3.protocol.operation import Operation, Target
 from api.protocols.s3.protocol.request import AuthenticatedRequest, Handler, S3Request
@@ -47,7 +47,7 @@ from api.protocols.s3.protocol.unsupported_headers import (
     FORCE_DELETE,
     SNOWBALL,
     check_request_supported,
-    not_implemented,
+    not_implemented_error,
 )
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Request, Response, parse_query
@@ -88,7 +88,7 @@ class S3Components:
     buckets: Buckets
     cors: CorsHandlers
     posts: FormUploadHandler
-    listening: ListenHandler
+    listening: BucketEventStreamHandler
     handlers: Mapping[str, Handler]
     domains: tuple[str, ...]
     host_id: str
@@ -104,13 +104,13 @@ class S3Dialect:
 
     def __init__(self, parts: S3Components) -> None:
         self._components = parts
-        self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
+        self._control = S3ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
 
     def handle(self, request: Request) -> Awaitable[Response]:
         """Handle an S3 or S3 Control request. Errors are returned as responses, not raised."""
-        return self._respond_to_control(request) if is_s3_control_request(request) else self.respond(request)
+        return self._respond_to_s3_control_request(request) if is_s3_control_request(request) else self.respond(request)
 
-    async def _respond_to_control(self, request: Request) -> Response:
+    async def _respond_to_s3_control_request(self, request: Request) -> Response:
         return self._add_request_ids(await self._control.handle(request), request.request_id)
 
     async def respond(
@@ -150,7 +150,7 @@ class S3Dialect:
         hides which buckets exist. Otherwise the error is returned unchanged.
         """
         name, like_minio = (
-            (self._resolve_address(request).bucket or b"").decode(errors="replace"),
+            (self._resolve_bucket_and_key(request).bucket or b"").decode(errors="replace"),
             self._components.like_minio,
         )
         if not (
@@ -170,7 +170,7 @@ class S3Dialect:
         if request.notes.resource:
             return
         with suppress(Refused):
-            address = self._resolve_address(request)
+            address = self._resolve_bucket_and_key(request)
             name = b"/".join(part for part in (address.bucket, address.key) if part) or b"*"
             request.notes.resource = f"arn:aws:s3:::{name.decode(errors='replace')}"
             query = parse_query(request.query)
@@ -184,7 +184,7 @@ class S3Dialect:
 
         `sender` is given if the request is already authenticated: for a PUT inside a batch, and for a share link.
         """
-        address = self._resolve_address(request)
+        address = self._resolve_bucket_and_key(request)
         target, bucket = _target_kind(address), _decode_bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
             call = Call(ANONYMOUS, request.deadline, request.request_id)
@@ -197,7 +197,7 @@ class S3Dialect:
         ):
             request.notes.operation = "PostObject"
             return await self._components.posts.handle(request, bucket)
-        if target == "bucket" and is_listen_request(request):
+        if target == "bucket" and is_bucket_event_stream_request(request):
             return await self._components.listening.handle(request, bucket)
         if sender is None:
             sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
@@ -214,7 +214,7 @@ class S3Dialect:
         facts = partial(
             request_condition_keys, request, operation.name, query, sender.signature, self._components.now()
         )
-        context, invocation = Context(request.client, facts), invocation_id(request.headers)
+        context, invocation = Context(request.client, facts), sdk_invocation_id(request.headers)
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation, notes=request.notes, context=context
         )
@@ -226,7 +226,7 @@ class S3Dialect:
                 ),
             }
         try:
-            await self._authorize(operation, query, bucket, key, call, context, request.headers)
+            await self._authorize_operation(operation, query, bucket, key, call, context, request.headers)
         except Refused as error:
             if operation.name != "HeadBucket" or error.code == "NoSuchBucket":
                 raise
@@ -240,7 +240,7 @@ class S3Dialect:
         if REPLICA in request.headers:
             await authorize_replicated_write(self._components.authorizer, admitted)
         if ORIGINAL in request.headers or QUIET in request.headers:
-            await self._components.originals.authorize_and_record(admitted)
+            await self._components.originals.authorize_and_record_headers(admitted)
         if BATCH in request.headers:
             from api.protocols.s3.objects.batches import put_batch
 
@@ -261,7 +261,7 @@ class S3Dialect:
         extension = self._components.extensions.get(request.operation.name)
         return await (ordinary(request) if extension is None else extension(request, ordinary))
 
-    async def _authorize(
+    async def _authorize_operation(
         self,
         operation: Operation,
         query: Mapping[str, str],
@@ -274,14 +274,14 @@ class S3Dialect:
         authorizer = self._components.authorizer
         if operation.name == "DeleteObjects":  # the handler authorizes the deletion of each object
             call.notes.record_action("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
-            await authorizer.authorize_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
+            await authorizer.authorize_any_of_actions(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
             return
         if operation.name in _AUTHORIZED_BY_HANDLER:
-            await authorizer.authorize_any(_AUTHORIZED_BY_HANDLER[operation.name], bucket, call)
+            await authorizer.authorize_any_of_actions(_AUTHORIZED_BY_HANDLER[operation.name], bucket, call)
             return
         if operation.name == "CreateBucket" and call.principal.kind != "anonymous":
             call.notes.record_action("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
-            await authorizer.authorize_any(("s3:CreateBucket",), "", call)
+            await authorizer.authorize_any_of_actions(("s3:CreateBucket",), "", call)
             return
         if operation.name == "ListBuckets" and self._components.like_minio and call.principal.kind != "anonymous":
             call.notes.record_action("s3:ListAllMyBuckets", "arn:aws:s3:::*")  # the handler authorizes each bucket
@@ -305,11 +305,11 @@ class S3Dialect:
             found = None
         return Refused(error.code, error.message, detail={"bucket_region": self._components.regions.region_of(found)})
 
-    def _resolve_address(self, request: Request) -> Address:
-        return resolve_address(request.headers.get("host", ""), request.path, self._components.domains)
+    def _resolve_bucket_and_key(self, request: Request) -> Address:
+        return resolve_bucket_and_key(request.headers.get("host", ""), request.path, self._components.domains)
 
     async def _add_cors_headers(self, request: Request, response: Response) -> Response:
-        bucket = self._resolve_address(request).bucket or b""
+        bucket = self._resolve_bucket_and_key(request).bucket or b""
         call = Call(ANONYMOUS, request.deadline, request.request_id)
         try:
             added = await self._components.cors.response_headers(request, _decode_bucket_name(bucket), call)
@@ -340,7 +340,7 @@ def _resolve_operation(target: Target, request: Request, query: Mapping[str, str
     found = route(target, request.method, query, request.headers)
     unknown = find_unknown_parameter(found, _without_conditional_parameters(query, request.headers)) if query else None
     if unknown is not None:
-        raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
+        raise not_implemented_error(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:
         allowed = ", ".join(allowed_methods(target))
         message = (

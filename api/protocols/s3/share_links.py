@@ -14,7 +14,7 @@ from api.protocols.s3.auth.claims import IN_QUERY
 from api.protocols.s3.auth.signing_key import ALGORITHM
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.address import PathStyleHost, resolve_address
+from api.protocols.s3.protocol.address import PathStyleHost, resolve_bucket_and_key
 from api.protocols.s3.protocol.request import AuthenticatedRequest, InMemoryPayload, Signature
 from api.runtime.admission.request_slots import current_ticket
 from api.runtime.http.conditions import CONDITION_HEADERS
@@ -72,12 +72,12 @@ class ShareLinkHandler:
         return _render_error_page(self._s3.error(error, request_id, method, path))
 
     async def _serve_link(self, request: Request) -> Response:
-        address = resolve_address(request.headers.get("host", ""), request.path, self._domains)
+        address = resolve_bucket_and_key(request.headers.get("host", ""), request.path, self._domains)
         bucket, key = ((one or b"").decode(errors="replace") for one in (address.bucket, address.key))
         query = parse_query(request.query)
         token = query.get(LINK_PARAMETER, "")
         opened = await self._links.open(bucket, token, Call(ANONYMOUS, request.deadline, request.request_id))
-        if opened is None or request.method not in ("GET", "HEAD") or not opened[0].covers(key):
+        if opened is None or request.method not in ("GET", "HEAD") or not opened[0].covers_key(key):
             request.notes.record_action("s3:GetObject", f"arn:aws:s3:::{bucket}/{key}")
             request.notes.record_denial("the share link is invalid, expired or revoked, or does not cover this request")
             return _render_error_page(Response(403, error_code="AccessDenied"))
@@ -87,20 +87,24 @@ class ShareLinkHandler:
             await ticket.admit(request, owner)
         if key[-1:] not in ("", "/"):
             version = {} if link.version is None else {"versionId": link.version}
-            response = await self._request_as_owner(request, link, owner, f"/{bucket}/{quote(key)}", version)
+            response = await self._send_s3_request_as_link_owner(
+                request, link, owner, f"/{bucket}/{quote(key)}", version
+            )
             if response.status >= 400:
                 return _render_error_page(response)
             kept = tuple(one for one in response.headers if one[0] != "cache-control")
             return replace(response, headers=(*kept, *_PRIVATE, *(_WITHOUT_SCRIPTS if sandbox_headers(kept) else ())))
         listing = {"list-type": "2", "prefix": key, "delimiter": "/", "encoding-type": "url"}
         listing["continuation-token"] = query.get("after", "")
-        response = await self._request_as_owner(replace(request, method="GET"), link, owner, f"/{bucket}", listing)
+        response = await self._send_s3_request_as_link_owner(
+            replace(request, method="GET"), link, owner, f"/{bucket}", listing
+        )
         if response.status != 200:
             return _render_error_page(response)
         start = len(bucket) + 1 if address.virtual else 0
         return _render_folder_page(xml.parse(response.body, "ListBucketResult"), link, bucket, key, token, start)
 
-    async def _request_as_owner(
+    async def _send_s3_request_as_link_owner(
         self, visit: Request, link: Link, owner: Principal, path: str, query: dict[str, str]
     ) -> Response:
         headers = {name: value for name, value in visit.headers.items() if name in _FORWARDED_HEADERS}

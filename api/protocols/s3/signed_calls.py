@@ -12,7 +12,7 @@ from copy import replace
 from dataclasses import dataclass
 from functools import partial
 
-from api.core.access.call import invocation_id
+from api.core.access.call import sdk_invocation_id
 from api.core.access.principal import Context, Principal
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.auth.payload import HEADER
@@ -35,9 +35,9 @@ class RestSignatureAuthenticator:
         Raises Refused if the signature is invalid."""
         if HEADER not in request.headers:  # generic SigV4 signers hash the body but do not send x-amz-content-sha256
             request = await self._add_payload_hash(request)
-        sender = await self.authentication.authenticate_control(request)
+        sender = await self.authentication.authenticate_s3_control_request(request)
         headers = request.headers
-        if (invocation := invocation_id(headers)) is not None:
+        if (invocation := sdk_invocation_id(headers)) is not None:
             headers = {"idempotency-key": invocation, **headers}
         facts = partial(request_condition_keys, request, "", {}, sender.signature, time.time())
         request = replace(request, headers=headers, body=sender.payload.body(), length=sender.payload.size)

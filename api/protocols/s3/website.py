@@ -16,7 +16,7 @@ from api.core.operations.buckets import Buckets
 from api.core.operations.settings.website import WEBSITE, Redirect, Website
 from api.protocols.s3.dialect import S3Dialect
 from api.protocols.s3.formats.headers import REDIRECT
-from api.protocols.s3.protocol.address import host_name, public_scheme
+from api.protocols.s3.protocol.address import client_url_scheme, host_name
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Headers, Request, Response
 from cluster import import_lazily
@@ -55,7 +55,7 @@ class WebsiteDialect:
     async def handle(self, request: Request) -> Response:
         """Handle a website request. Errors are returned as HTML pages, not raised."""
         try:
-            response = await self._serve(request)
+            response = await self._serve_website_request(request)
         except TrilithError as error:
             response = self.error(error, request.request_id, request.method, request.path)
         request.notes.operation = "Website"
@@ -65,7 +65,7 @@ class WebsiteDialect:
         """Return the HTML page for an error."""
         return _error_page(self._s3.error(error, request_id, "HEAD", path), request_id, method)
 
-    async def _serve(self, request: Request) -> Response:
+    async def _serve_website_request(self, request: Request) -> Response:
         bucket = self.bucket_for_host(request.headers.get("host", "")) or ""
         if request.method == "OPTIONS":
             return await self._read_object(request, bucket, b"")
@@ -88,20 +88,22 @@ class WebsiteDialect:
         page_key = key + index if is_folder else key
         page = described = await self._read_object(request, bucket, page_key)
         if page.status in (412, 416):  # a redirect comes before conditions and ranges (RFC 9110 13.2.1)
-            described = await self._read_object(_without_conditions(request, "HEAD"), bucket, page_key)
+            described = await self._read_object(_without_conditional_headers(request, "HEAD"), bucket, page_key)
         if (target := dict(described.headers).get(REDIRECT)) is not None:
             return _redirect_response(301, target)
         if page.status < 400:
             return page
         if page.status in (403, 404) and not is_folder:
-            folder = await self._read_object(_without_conditions(request, "HEAD"), bucket, key + b"/" + index)
+            folder = await self._read_object(_without_conditional_headers(request, "HEAD"), bucket, key + b"/" + index)
             if folder.status == 200:
                 return _redirect_to_key(request, Redirect(status=302), key + b"/")
             page = folder if folder.status >= 500 else page  # report the server error, because the folder may exist
         if redirect := _apply_routing_rules(request, website, key, page.status):
             return redirect
         if website.error is not None and page.status in (403, 404):
-            own = await self._read_object(_without_conditions(request, request.method), bucket, website.error.encode())
+            own = await self._read_object(
+                _without_conditional_headers(request, request.method), bucket, website.error.encode()
+            )
             if own.status == 200:  # drop the error document's ETag, dates and caching headers
                 headers = tuple(header for header in own.headers if header[0] not in _VALIDATORS)
                 return replace(own, status=page.status, headers=headers, error_code=page.error_code)
@@ -115,7 +117,7 @@ class WebsiteDialect:
         return await self._s3.respond(replace(request, path=path, query=b"", headers=headers), shows_missing=True)
 
 
-def _without_conditions(request: Request, method: str) -> Request:
+def _without_conditional_headers(request: Request, method: str) -> Request:
     headers = {name: value for name, value in request.headers.items() if name not in _CONDITION_AND_RANGE_HEADERS}
     return replace(request, method=method, headers=headers)
 
@@ -148,7 +150,7 @@ def _redirect_to_key(request: Request, to: Redirect, key: bytes) -> Response:
         path += "?" + quote(request.query, _URL_SAFE_CHARACTERS + "?%")
     if not (to.protocol or to.host):  # a leading `/` of the key is encoded, or browsers would read `//name` as a host
         return _redirect_response(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
-    origin = f"{to.protocol or public_scheme(request)}://{to.host or request.headers['host']}"
+    origin = f"{to.protocol or client_url_scheme(request)}://{to.host or request.headers['host']}"
     return _redirect_response(to.status or 301, f"{origin}/{path}")
 
 

@@ -21,7 +21,7 @@ _BYTES_MIN = 9 * MIB
 one caller still fits the largest allowed body."""
 
 
-class DocumentMemory:
+class RequestBodyMemoryLimit:
     """Provides buffers for XML and JSON request bodies, and limits their total size to `bytes_max` bytes, or less under
     a small memory budget."""
 
@@ -35,7 +35,7 @@ class DocumentMemory:
     @property
     def bytes_max(self) -> int:
         """The limit on the total size of all buffers, in bytes."""
-        return memory_budget.scaled_bytes(
+        return memory_budget.bytes_for_budget_share(
             1 / 4, self._configured_bytes_max, min(self._configured_bytes_max, _BYTES_MIN)
         )
 
@@ -70,5 +70,5 @@ class DocumentMemory:
         data += piece
 
 
-document_memory = DocumentMemory(DOCUMENTS_BYTES_MAX, LARGE_DOCUMENT_BYTES)
+document_memory = RequestBodyMemoryLimit(DOCUMENTS_BYTES_MAX, LARGE_DOCUMENT_BYTES)
 """The memory limit shared by all XML and JSON request bodies of this process."""

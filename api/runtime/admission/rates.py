@@ -89,18 +89,18 @@ class RateLimiter:
             meter = self._meters[subject] = _TokenBuckets(rates, now)
         # The tolerance ignores rounding errors.
         if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:
-            raise self._record_refusal(subject, "requests", rate, early_s)
+            raise self._record_rate_limit_refusal(subject, "requests", rate, early_s)
         meter.consume_tokens(1, 0, now)
         meter.unreported_requests += 1
 
-    def check_backlog(self, subject: LimitSubject) -> None:
+    def check_bandwidth_backlog(self, subject: LimitSubject) -> None:
         """Check that a new transfer would not be delayed for too long by the bandwidth limit.
 
         Raises Unavailable (SlowDown) otherwise.
         """
         meter = self._meters.get(subject)
         if meter is not None and (early_s := meter.bytes_at - trio.current_time() - BACKLOG_S_MAX) > 0:
-            raise self._record_refusal(subject, "bytes", meter.rates.bytes_per_s, early_s)
+            raise self._record_rate_limit_refusal(subject, "bytes", meter.rates.bytes_per_s, early_s)
 
     def count_bytes(self, subject: LimitSubject, rates: Rates, size: int) -> float:
         """Count `size` bytes of a body against the bandwidth limit, and return how many seconds to delay them."""
@@ -145,7 +145,7 @@ class RateLimiter:
         meter.used_at = now
         return meter
 
-    def _record_refusal(self, subject: LimitSubject, unit: str, rate: int, early_s: float) -> Unavailable:
+    def _record_rate_limit_refusal(self, subject: LimitSubject, unit: str, rate: int, early_s: float) -> Unavailable:
         kind, name = subject
         self._meters[subject].refused_at = trio.current_time()
         self.refused[kind, name, f"{unit}_per_s"] += 1

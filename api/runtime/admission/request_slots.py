@@ -18,7 +18,7 @@ import msgspec
 import trio
 
 from api.runtime.admission.rates import LimitSubject, RateLimiter
-from api.runtime.admission.time_sharing import CallerTimeShare
+from api.runtime.admission.time_sharing import CallerEventLoopShare
 from api.runtime.http.messages import Request
 from api.runtime.http.networks import client_network
 from cluster.errors import Unavailable
@@ -87,7 +87,7 @@ class RequestSlots:
         self.configured_max = limits.requests_in_flight_max
         self.slots = FairSemaphore(most or (lambda: self.configured_max), idle)
         self.lookup_slots = FairSemaphore(lambda: self.configured_max)
-        large_max = memory_budget.scaled_count(8 * MIB, self.configured_max, 4)
+        large_max = memory_budget.count_fitting_in_budget(8 * MIB, self.configured_max, 4)
         self.large_document_slots = FairSemaphore(lambda: large_max) if large_max < self.configured_max else None
         self.wait_s = wait_s
         self.connections = connections
@@ -95,15 +95,15 @@ class RequestSlots:
         self.last_caller = ""
         self.shared_until = -math.inf
         self.is_shared = False
-        self._turns: dict[str, CallerTimeShare] = {}
+        self._turns: dict[str, CallerEventLoopShare] = {}
 
-    def time_share_of(self, caller: str) -> CallerTimeShare:
+    def time_share_of(self, caller: str) -> CallerEventLoopShare:
         """Return the state that tracks a caller's share of the event loop's time, and create the state if the caller is
         new."""
         if caller not in self._turns:
             if len(self._turns) >= _CALLERS_MAX:
                 self._turns = {name: turns for name, turns in self._turns.items() if not turns.is_idle}
-            self._turns[caller] = CallerTimeShare()
+            self._turns[caller] = CallerEventLoopShare()
         return self._turns[caller]
 
 
@@ -197,7 +197,7 @@ class AdmissionTicket(msgspec.Struct):
         if self.limits:
             rates, now = self.places.rates, trio.current_time()
             for subject in self.limits if may_refuse and size and not before else ():
-                rates.check_backlog(subject)
+                rates.check_bandwidth_backlog(subject)
             for subject, limit in self.limits.items() if size else ():
                 self.paced_until = max(self.paced_until, now + rates.count_bytes(subject, limit, size))
             if may_wait and self.paced_until > now:

@@ -16,7 +16,7 @@ A higher number makes the iterations longer. A lower number makes the batches of
 """
 
 
-class CallerTimeShare:
+class CallerEventLoopShare:
     """Limits how many tasks of one caller proceed in each round of the event loop.
 
     No background task is needed: in each round, one of the waiting tasks wakes the tasks for the next round.

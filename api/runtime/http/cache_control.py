@@ -28,7 +28,7 @@ class CacheLifetime(NamedTuple):
     bridging_s: int
 
 
-def parse_directives(value: str) -> dict[str, str]:
+def parse_cache_directives(value: str) -> dict[str, str]:
     """Return the arguments of the Cache-Control directives, keyed by directive name.
 
     A directive without an argument maps to an empty string. If a directive is repeated, the first occurrence wins.
@@ -46,7 +46,7 @@ def shared_cache_lifetime(headers: Mapping[str, str], now_s: float) -> CacheLife
 
     Heuristic freshness is not used. `now_s` is Unix time.
     """
-    found = parse_directives(headers.get("cache-control", ""))
+    found = parse_cache_directives(headers.get("cache-control", ""))
     if not found.keys().isdisjoint(("no-store", "no-cache", "private")):
         return None
     if (seconds := found.get("s-maxage", found.get("max-age"))) is not None:
@@ -74,11 +74,11 @@ def check_cache_control(value: str) -> None:
         raise Refused(
             "InvalidArgument", f"{value[:80]!r} is not a valid Cache-Control value; use a value such as {example!r}"
         )
-    for name, argument in parse_directives(value).items():
+    for name, argument in parse_cache_directives(value).items():
         if name in _DIRECTIVES_WITH_SECONDS and not argument.isdigit():
             raise Refused("InvalidArgument", f"{name} needs a number of seconds, as in {example!r}")
 
 
-def forbids_storing(headers: Mapping[str, str]) -> bool:
+def request_forbids_caching(headers: Mapping[str, str]) -> bool:
     """Return whether a request forbids caches to store any part of its response (RFC 9111 5.2.1.5)."""
-    return "cache-control" in headers and "no-store" in parse_directives(headers["cache-control"])
+    return "cache-control" in headers and "no-store" in parse_cache_directives(headers["cache-control"])

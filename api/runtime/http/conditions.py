@@ -79,11 +79,11 @@ def parse_http_or_iso_date_ms(text: str) -> int | None:
 
 def http_date(time_ms: int) -> str:
     """Format Unix milliseconds as an HTTP date (IMF-fixdate), independently of the locale."""
-    return _imf_fixdate(time_ms // 1000)
+    return _format_imf_fixdate(time_ms // 1000)
 
 
 @lru_cache(maxsize=1024)
-def _imf_fixdate(seconds: int) -> str:
+def _format_imf_fixdate(seconds: int) -> str:
     return formatdate(seconds, usegmt=True)
 
 
@@ -112,11 +112,11 @@ def failing_write_condition(condition: Condition, version: tuple[str, int] | Non
         return None if condition.if_match is None else "If-Match"
     verdict = evaluate_read_conditions(condition, *version)
     if verdict == "failed" or (verdict == "not_modified" and condition.if_none_match is not None):
-        return deciding_header(condition, verdict)
+        return deciding_condition_header(condition, verdict)
     return None
 
 
-def deciding_header(condition: Condition, verdict: Verdict) -> str:
+def deciding_condition_header(condition: Condition, verdict: Verdict) -> str:
     """Return the name of the conditional header that caused `evaluate_read_conditions` to return any result other than
     `go` (serve the object)."""
     if verdict == "failed":
@@ -169,7 +169,7 @@ def _condition_error_detail(header: str, *, missing: bool, of_source: bool = Fal
     return {"source_condition" if of_source else "condition": header} | ({"missing": "true"} if missing else {})
 
 
-def range_applies(if_range: str | None, etag: str, created_ms: int) -> bool:
+def if_range_allows_range(if_range: str | None, etag: str, created_ms: int) -> bool:
     """Return whether the Range header should be honored, given If-Range.
 
     If-Range must match by strong comparison or by the exact date (RFC 9110 13.1.5).

@@ -43,7 +43,7 @@ def parse_range(header: str | None, size: int) -> Span | None:
     return Span(first, min(last + 1, size))
 
 
-def range_hint(header: str | None) -> tuple[int, int | None]:
+def requested_start_and_length(header: str | None) -> tuple[int, int | None]:
     """Return the start and the maximum length of the requested range, for use before the object's size is known.
 
     A negative start is relative to the end of the object.

@@ -51,7 +51,7 @@ def build_document(title: str, text: str, routes: Sequence[Route], error: type) 
     named = {_short_schema_name(name): schema for name, schema in components.items()}
     assert len(named) == len(components), "two types in the OpenAPI document have the same short name"
     content = _NOT_JSON | {
-        shape: {"application/json": {"schema": _simplify_schema(schema)}}
+        shape: {"application/json": {"schema": _simplify_schema_for_generators(schema)}}
         for shape, schema in zip(shapes, schemas, strict=True)
     }
     paths: dict[str, Json] = {}
@@ -64,13 +64,16 @@ def build_document(title: str, text: str, routes: Sequence[Route], error: type) 
         "paths": dict(sorted(paths.items())),
         "components": {
             # Client generators name their classes after the titles, and the default titles are not unique.
-            "schemas": {name: _simplify_schema(schema) | {"title": name} for name, schema in sorted(named.items())},
+            "schemas": {
+                name: _simplify_schema_for_generators(schema) | {"title": name}
+                for name, schema in sorted(named.items())
+            },
             "securitySchemes": _SECURITY,
         },
     }
 
 
-def _simplify_schema(schema: Any) -> Any:
+def _simplify_schema_for_generators(schema: Any) -> Any:
     """Return a schema that client generators can read.
 
     References get short names. The `"items": false` of tuples is removed, because generators cannot read it and
@@ -79,10 +82,12 @@ def _simplify_schema(schema: Any) -> Any:
     match schema:
         case dict():
             return {
-                name: _simplify_schema(value) for name, value in schema.items() if (name, value) != ("items", False)
+                name: _simplify_schema_for_generators(value)
+                for name, value in schema.items()
+                if (name, value) != ("items", False)
             }
         case list() | tuple():
-            return list(map(_simplify_schema, schema))
+            return list(map(_simplify_schema_for_generators, schema))
         case str() if schema.startswith(_COMPONENTS):
             return _COMPONENTS + _short_schema_name(schema.removeprefix(_COMPONENTS))
         case _:

@@ -56,7 +56,7 @@ def described[F: Callable[..., object]](
     return mark
 
 
-def operation_of(handler: object) -> Operation | None:
+def openapi_operation_of(handler: object) -> Operation | None:
     """Return the description that `@described` attached to a handler, or None."""
     found: Operation | None = getattr(handler, "operation", None)
     return found

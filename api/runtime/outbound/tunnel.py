@@ -5,7 +5,7 @@ import re
 import trio
 
 from cluster.limits import KIB
-from cluster.outside_proxy import Proxy, proxy_for
+from cluster.outside_proxy import Proxy, configured_proxy_for_url
 
 HEAD_BYTES_MAX = 8 * KIB
 """The maximum size of the proxy's response to CONNECT."""
@@ -19,9 +19,9 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
     The caller must set a timeout. Raises OSError if the connection fails or the proxy refuses it.
     """
     host_and_port = f"[{host}]:{port}" if ":" in host else f"{host.encode('idna').decode()}:{port}"
-    if (proxy := proxy_for(f"//{host_and_port}")) is None:
+    if (proxy := configured_proxy_for_url(f"//{host_and_port}")) is None:
         return await trio.open_tcp_stream(host, port)
-    stream = await open_proxy(proxy)
+    stream = await connect_to_proxy(proxy)
     try:
         status = await _send_connect_request(stream, host_and_port, proxy)
         if not 200 <= status < 300:
@@ -32,7 +32,7 @@ async def open_stream(host: str, port: int) -> trio.SocketStream:
     return stream
 
 
-async def open_proxy(proxy: Proxy) -> trio.SocketStream:
+async def connect_to_proxy(proxy: Proxy) -> trio.SocketStream:
     """Open a TCP connection to the proxy itself. Raises OSError if the proxy is unreachable."""
     try:
         return await trio.open_tcp_stream(proxy.host, proxy.port)

@@ -67,7 +67,7 @@ class AuditFiles:
         self._retry_at = 0.0
 
     @property
-    def needs_catch_up(self) -> bool:
+    def has_outdated_log_copy(self) -> bool:
         """Whether a copy of the audit log may be missing lines, so that `append` should be called to update it. Does
         not access the drives."""
         self._current &= (copies := {*self._log_copy_paths()})
@@ -79,21 +79,27 @@ class AuditFiles:
         Raises OSError if the lines cannot be written to any copy.
         """
         if not self.has_copies:
-            _append(self._file, lines)
+            _append_lines_to_file(self._file, lines)
             return
         with open(Path(self._base, RUN_NAME, f"{self._file.name}.lock"), "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)  # the extra API processes of a node write to the same audit files
             previous, self._current, self._retry_at = self._current, set(), time.monotonic() + RETRY_S
-            states = self._access_in_parallel(copies := self._log_copy_paths() or [self._file], _read_copy_state)
+            states = self._access_log_copies_in_parallel(
+                copies := self._log_copy_paths() or [self._file], _read_log_copy_state
+            )
             latest = max(states, key=lambda file: (file in previous, states[file].last_time, sum(states[file].sizes)))
             up_to_date = [file for file in states if states[file] == states[latest]]
             with suppress(OSError):
-                caught_up = self._access_in_parallel(
+                caught_up = self._access_log_copies_in_parallel(
                     states.keys() - up_to_date, partial(_sync_log_copy, latest=latest), waits_for_first=False
                 )
                 up_to_date += [file for file in caught_up if caught_up[file] == states[latest]]
             self._current = {
-                *(self._access_in_parallel(up_to_date, partial(_append, lines=lines)) if lines else up_to_date)
+                *(
+                    self._access_log_copies_in_parallel(up_to_date, partial(_append_lines_to_file, lines=lines))
+                    if lines
+                    else up_to_date
+                )
             }
             if len(self._current) == len(copies):
                 self._retry_at = 0.0
@@ -102,7 +108,7 @@ class AuditFiles:
         folders = server_folders(self._base) if self.has_copies else ()
         return [Path(one.path, self._directory, self._file.name) for one in folders if one.works]
 
-    def _access_in_parallel[T](
+    def _access_log_copies_in_parallel[T](
         self, files: Collection[Path], access: Callable[[Path], T], *, waits_for_first: bool = True
     ) -> dict[Path, T]:
         """Call `access` for each file in its own thread, and return the results of the calls that succeed in time.
@@ -133,17 +139,17 @@ class AuditFiles:
                 raise errors[0] if errors else OSError(errno.ETIMEDOUT, "no drive of the audit log responds")
 
 
-def _rotated_path(file: Path, number: int) -> Path:
+def _rotated_log_path(file: Path, number: int) -> Path:
     return file.with_name(f"{file.name}.{number}") if number else file
 
 
-def _size_or_zero(file: Path) -> int:
+def _file_size_or_zero(file: Path) -> int:
     with suppress(FileNotFoundError):
         return file.stat().st_size
     return 0
 
 
-def _read_copy_state(file: Path) -> _LogCopyState:
+def _read_log_copy_state(file: Path) -> _LogCopyState:
     """Return the state of one copy of the audit log.
 
     Raises OSError if the server's folder is missing, so that no line is written to a mount point whose drive is not
@@ -154,11 +160,12 @@ def _read_copy_state(file: Path) -> _LogCopyState:
             errno.ENOENT, f"the server's directory that should contain {file} is empty; check that its drive is mounted"
         )
     return _LogCopyState(
-        _last_line_time(file), tuple(_size_or_zero(_rotated_path(file, number)) for number in range(FILES_KEPT))
+        _last_line_time(file),
+        tuple(_file_size_or_zero(_rotated_log_path(file, number)) for number in range(FILES_KEPT)),
     )
 
 
-def _read_at(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
+def _read_file_range(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
     with file.open("rb") as opened:
         opened.seek(max(0, start))
         return opened.read(length)
@@ -166,51 +173,57 @@ def _read_at(file: Path, start: int, length: int = _COMPARED_BYTES) -> bytes:
 
 def _last_line_time(file: Path) -> bytes:
     """Return the timestamp in the last line of one copy of the audit log, or empty bytes if the copy has no lines."""
-    for one in (file, _rotated_path(file, 1)):
+    for one in (file, _rotated_log_path(file, 1)):
         # Retry with a larger read if needed, because one line may list 1,000 objects.
-        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _size_or_zero(one)) else ():
-            _, found, rest = _read_at(one, size - length, length).rpartition(_LINE_START)
+        for length in (_COMPARED_BYTES, 4 * MIB) if (size := _file_size_or_zero(one)) else ():
+            _, found, rest = _read_file_range(one, size - length, length).rpartition(_LINE_START)
             if found:
                 return rest.partition(b'"')[0]
     return b""
 
 
-def _is_prefix_of(file: Path, other: Path) -> bool:
+def _is_file_prefix_of(file: Path, other: Path) -> bool:
     """Return whether the content of `file` is a prefix of the content of `other`.
 
     Only the last bytes of `file` are compared. That is enough, because the lines contain random request ids.
     """
-    start = max(0, (size := _size_or_zero(file)) - _COMPARED_BYTES)
-    return size <= _size_or_zero(other) and _read_at(file, start, size - start) == _read_at(other, start, size - start)
+    start = max(0, (size := _file_size_or_zero(file)) - _COMPARED_BYTES)
+    return size <= _file_size_or_zero(other) and _read_file_range(file, start, size - start) == _read_file_range(
+        other, start, size - start
+    )
 
 
 def _sync_log_copy(file: Path, latest: Path) -> _LogCopyState:
     """Update one copy of the audit log to match the most recent copy, `latest`, and return its new state."""
     file.parent.mkdir(mode=0o700, exist_ok=True)
-    sources = [_rotated_path(latest, number) for number in range(FILES_KEPT)]
+    sources = [_rotated_log_path(latest, number) for number in range(FILES_KEPT)]
     # The most recent copy of the log may have been rotated since this copy was last updated.
     for number in reversed(range(FILES_KEPT)):
-        if _size_or_zero(own := _rotated_path(file, number)):
-            same = next((at for at, source in enumerate(sources) if at >= number and _is_prefix_of(own, source)), None)
+        if _file_size_or_zero(own := _rotated_log_path(file, number)):
+            same = next(
+                (at for at, source in enumerate(sources) if at >= number and _is_file_prefix_of(own, source)), None
+            )
             if same is not None:
-                own.replace(_rotated_path(file, same))
-            elif _size_or_zero(sources[-1]) and _last_line_time(own) < _read_at(sources[-1], len(_LINE_START)):
+                own.replace(_rotated_log_path(file, same))
+            elif _file_size_or_zero(sources[-1]) and _last_line_time(own) < _read_file_range(
+                sources[-1], len(_LINE_START)
+            ):
                 own.unlink()  # the file is older than all files in the most recent copy of the log
             else:
                 own.rename(f"{file}.other-{time.time_ns()}")
     for number, source in enumerate(sources):
-        if _size_or_zero(own := _rotated_path(file, number)) < _size_or_zero(source):
-            with source.open("rb") as old, open(own, "ab", opener=_open_private) as new:
+        if _file_size_or_zero(own := _rotated_log_path(file, number)) < _file_size_or_zero(source):
+            with source.open("rb") as old, open(own, "ab", opener=_open_owner_only_file) as new:
                 old.seek(new.tell())
                 shutil.copyfileobj(old, new)
-    return _read_copy_state(file)
+    return _read_log_copy_state(file)
 
 
-def _open_private(path: str, flags: int) -> int:
+def _open_owner_only_file(path: str, flags: int) -> int:
     return os.open(path, flags, 0o600)
 
 
-def _append(file: Path, lines: bytes) -> None:
+def _append_lines_to_file(file: Path, lines: bytes) -> None:
     file.parent.mkdir(mode=0o700, exist_ok=True)
     fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     try:
@@ -223,8 +236,8 @@ def _append(file: Path, lines: bytes) -> None:
             raise OSError(errno.ENOSPC, f"only {written} of {len(lines)} bytes could be written to {file}")
         if size >= FILE_BYTES_MAX and file.exists() and os.path.samestat(file.stat(), os.fstat(fd)):
             for number in range(FILES_KEPT - 1, 0, -1):
-                older = _rotated_path(file, number - 1)
+                older = _rotated_log_path(file, number - 1)
                 if older.exists():
-                    older.replace(_rotated_path(file, number))
+                    older.replace(_rotated_log_path(file, number))
     finally:
         os.close(fd)

@@ -128,13 +128,13 @@ class AuditLog:
     ) -> None:
         self._now = now
         self._has_reads = config.reads
-        self._destinations: list[_Destination] = []
+        self._destinations: list[_AuditDestination] = []
         self._files = AuditFiles(folder / f"{name}.jsonl", base, config.directory)
         if config.enabled:
-            self._destinations.append(_Destination("file", self._files.append))
+            self._destinations.append(_AuditDestination("file", self._files.append))
             if config.webhook:
                 # Each POST runs in a thread with its own event loop, so that cancelling `run` does not abort the POST.
-                webhook = _Destination(
+                webhook = _AuditDestination(
                     "webhook", lambda lines: trio.run(_post_to_webhook, config.webhook, lines), wait_resumed
                 )
                 self._destinations.append(webhook)
@@ -162,14 +162,14 @@ class AuditLog:
             for destination in self._destinations:
                 nursery.start_soon(destination.run)
             while self._destinations and self._files.has_copies:
-                if self._files.needs_catch_up:
+                if self._files.has_outdated_log_copy:
                     with suppress(OSError):
                         await trio.to_thread.run_sync(self._files.append, b"", abandon_on_cancel=True)
                 await sleep_while_idle(COPY_CHECK_S)
             await trio.sleep_forever()
 
 
-class _Destination:
+class _AuditDestination:
     """A destination for audit lines (the file or the webhook), with its queue.
 
     `write` runs in a thread, and is not called until `wait` has returned. `write` raises Unavailable to have the lines
@@ -202,9 +202,9 @@ class _Destination:
         objects = self._queued_objects + len(line.objects)
         if len(self._queue) >= queue_max or objects > QUEUED_OBJECTS_MAX:
             self._dropped += 1
-            self._record_loss(1)
+            self._record_lost_lines(1)
             return
-        self._queue.append(_add_dropped_count(line, self._dropped))
+        self._queue.append(_add_dropped_line_count(line, self._dropped))
         self._queued_objects, self._dropped = objects, 0
         self._queued.set()
 
@@ -231,24 +231,26 @@ class _Destination:
     async def _flush(self) -> float:
         """Write all queued lines. Return the delay before a retry, or 0 if no retry is needed."""
         try:
-            await self._write_pending()
+            await self._write_pending_lines()
             self._pending, self._queue = self._queue, []
             self._queued_objects, self._queued = 0, trio.Event()
-            await self._write_pending()
+            await self._write_pending_lines()
         except Unavailable as error:
-            self._record_failure(
+            self._record_write_failure(
                 "audit lines are lost because the queue is full"
                 if self._dropped
                 else "audit lines are queued for a retry",
                 error,
             )
-            return max(RETRY.delay_after(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX))
+            return max(
+                RETRY.delay_after_failures(self.state.failures), min(error.retry_after_s or 0, RETRY_AFTER_S_MAX)
+            )
         return 0
 
-    async def _write_pending(self) -> None:
+    async def _write_pending_lines(self) -> None:
         while self._pending:
             batch, self._pending = self._pending[: self._lines_max], self._pending[self._lines_max :]
-            counted = [_add_dropped_count(batch[0], self._failed), *batch[1:]]
+            counted = [_add_dropped_line_count(batch[0], self._failed), *batch[1:]]
             lines = b"".join(printable_json(_encode(line)) + b"\n" for line in counted)
             try:
                 await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
@@ -263,24 +265,24 @@ class _Destination:
                     self._pending[:0], self._lines_max = batch, len(batch) // 2
                     continue
                 self._failed = sum(1 + line.dropped for line in counted)
-                self._record_loss(len(batch))
-                self._record_failure("audit lines are lost", error)
+                self._record_lost_lines(len(batch))
+                self._record_write_failure("audit lines are lost", error)
                 if self._pending:  # pause between batches, because the webhook may reject every line
                     await trio.sleep(BATCH_S)
             else:
-                self._record_success()
+                self._record_write_success()
 
-    def _record_loss(self, count: int) -> None:
+    def _record_lost_lines(self, count: int) -> None:
         self._lost, self._lost_at = self._lost + count, trio.current_time()
 
-    def _record_failure(self, effect: str, error: Exception) -> None:
+    def _record_write_failure(self, effect: str, error: Exception) -> None:
         """Record a failed write for the status. Only the first failure after a success is logged."""
         if not self._is_failing:
             _log.warning("audit_log_failed", destination=self._name, reason=str(error))
         self._is_failing = True
         self.state.record_error(f"{effect}: {error}")
 
-    def _record_success(self) -> None:
+    def _record_write_success(self) -> None:
         self._failed, self._is_failing = 0, False
         self._lines_max = min(self._lines_max + self._lines_max // 4 + 1, QUEUE_MAX)
         self.state.record_success()
@@ -291,7 +293,7 @@ class _Destination:
             )
 
 
-def _add_dropped_count(line: AuditLine, count: int) -> AuditLine:
+def _add_dropped_line_count(line: AuditLine, count: int) -> AuditLine:
     """Return the line with `count` added to its `dropped` field. Makes a copy, because all destinations share the
     original line."""
     return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line

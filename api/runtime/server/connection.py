@@ -36,11 +36,11 @@ from api.runtime.server.http1 import (
     LAST_CHUNK,
     ChunkedDecoder,
     RequestHead,
-    chunk_line,
     drop_empty_lines,
-    find_head_end,
+    encode_chunk_size_line,
+    find_request_head_end,
     header_lines,
-    parse_head,
+    parse_request_head,
     response_head,
 )
 from api.runtime.server.sending import Sender, TakeBack
@@ -117,7 +117,7 @@ class Connection:
         address = self.sender.address = self.client[0]
         full = self.connections.check_new_connection(address)
         if full is not None:
-            await reject_connection(stream, self.connections.refuse(full, next(self._ids), address))
+            await reject_connection(stream, self.connections.build_and_log_refusal(full, next(self._ids), address))
             return
         self.connections.add(self, address)
         try:
@@ -135,7 +135,7 @@ class Connection:
                         await stream.send_eof()
         finally:
             self.connections.discard(self, address)
-            self.connections.uncount_for_caller(self.caller)
+            self.connections.uncount_connection_for_caller(self.caller)
 
     def close_if_idle(self) -> None:
         """Close the connection if it is waiting for a request and none is arriving."""
@@ -152,7 +152,7 @@ class Connection:
         A connection is kept if its client has already sent another request. A new connection may be about to close
         anyway, so it is only shed if all connections must close.
         """
-        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_input()
+        is_shed = (self._is_reused or self.connections.surplus == math.inf) and not self._has_unread_input()
         self.connections.surplus -= is_shed
         return is_shed
 
@@ -163,15 +163,17 @@ class Connection:
         self.connections.last_activity = self.client, now
         return client != self.client and now < at + _BUSY_GAP_S
 
-    def _has_input(self) -> bool:
+    def _has_unread_input(self) -> bool:
         return bool(self.buffer) or not self._stream.is_idle()
 
     async def _serve_one_request(self) -> bool:
         """Serve one request. Returns whether the connection stays open."""
         try:
-            head = await self._read_head()
+            head = await self._read_request_head()
         except Refused as error:
-            response = self.connections.refuse(error, next(self._ids), self.client[0], bytes(self.buffer))
+            response = self.connections.build_and_log_refusal(
+                error, next(self._ids), self.client[0], bytes(self.buffer)
+            )
             await self.sender.send(response)
             await lingering_close(self._stream)
             return False
@@ -196,11 +198,11 @@ class Connection:
             return not self.stopping.is_set()
         # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6). A client
         # that requested the close sends no more requests.
-        if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_input())):
+        if not exchange.body_read or (self.scheme == "http" and (head.keep_alive or self._has_unread_input())):
             await lingering_close(self._stream)
         return False
 
-    async def _read_head(self) -> RequestHead | None:
+    async def _read_request_head(self) -> RequestHead | None:
         """Read and parse the head of the next request. Return None if the connection closes or times out.
 
         Raises Refused if the head is malformed or too large.
@@ -216,10 +218,10 @@ class Connection:
             if buffer.startswith(b"\r"):
                 drop_empty_lines(buffer)
             if buffer:
-                end = find_head_end(buffer, searched, self.limits)
+                end = find_request_head_end(buffer, searched, self.limits)
                 if end >= 0:
                     self.overdue_at = math.inf
-                    head = parse_head(bytes(buffer[:end]), self.limits)
+                    head = parse_request_head(bytes(buffer[:end]), self.limits)
                     # Remove the request head from the buffer only after parsing, because an error response needs the
                     # head to choose its format.
                     del buffer[: end + 4]
@@ -243,7 +245,7 @@ class Connection:
                 return None
             buffer += data
 
-    async def read_more(self, announced: int, until: float) -> bytes:
+    async def read_next_bytes(self, announced: int, until: float) -> bytes:
         """Return the next bytes from the socket, or b"" if the client has closed the connection.
 
         `announced` is the minimum number of bytes that the client still has to send. A fast client is read several
@@ -252,11 +254,11 @@ class Connection:
         stream = self._stream
         if not (self._reads_left and (data := stream.receive_some_nowait(stream.read_bytes))):
             self._reads_left = _CONSECUTIVE_READS_MAX
-            data = await stream.receive_some_expected(announced, until)
+            data = await stream.receive_some_announced_bytes(announced, until)
         self._reads_left = self._reads_left - 1 if len(data) == stream.read_bytes else 0
         return data
 
-    def return_to_buffer(self, data: bytes) -> None:
+    def return_bytes_to_buffer(self, data: bytes) -> None:
         """Return bytes that belong to the next request to the buffer."""
         self.buffer[:0] = data
 
@@ -308,9 +310,9 @@ class _Exchange:
     def claim_connection(self, caller: str) -> None:
         connection = self._connection
         if caller != connection.caller:
-            connection.connections.uncount_for_caller(connection.caller)
+            connection.connections.uncount_connection_for_caller(connection.caller)
             connection.caller = ""
-            if (error := connection.connections.count_for_caller(caller, self.peer)) is not None:
+            if (error := connection.connections.count_connection_for_caller(caller, self.peer)) is not None:
                 self.close = True
                 raise error
             connection.caller = caller
@@ -322,9 +324,9 @@ class _Exchange:
                 await self._connection.sender.send(_CONTINUE)
         try:
             data = await (
-                self._receive_with_length(until)
+                self._receive_fixed_length_body(until)
                 if self._chunked is None
-                else self._receive_chunked(self._chunked, until)
+                else self._receive_chunked_body(self._chunked, until)
             )
         except (OSError, trio.BrokenResourceError):
             data = None
@@ -332,31 +334,35 @@ class _Exchange:
             self.close = True
         return data
 
-    async def _receive_with_length(self, until: float) -> bytes | None:
+    async def _receive_fixed_length_body(self, until: float) -> bytes | None:
         if buffer := self._connection.buffer:
             data = bytes(buffer)
             buffer.clear()
-        elif not (data := await self._connection.read_more(self._left, until)):
+        elif not (data := await self._connection.read_next_bytes(self._left, until)):
             return None
         if len(data) > self._left:
-            self._connection.return_to_buffer(data[self._left :])
+            self._connection.return_bytes_to_buffer(data[self._left :])
             data = data[: self._left]
         self._left -= len(data)
         self.body_read = not self._left
         return data
 
-    async def _receive_chunked(self, chunked: ChunkedDecoder, until: float) -> bytes | None:
+    async def _receive_chunked_body(self, chunked: ChunkedDecoder, until: float) -> bytes | None:
         buffer = self._connection.buffer
         while True:
-            data = chunked.decode_next(buffer)
+            data = chunked.decode_next_body_bytes(buffer)
             # Merge small chunks: each additional piece would cost a timer, and SDKs send even a small body in several
             # chunks.
-            while buffer and len(data) + len(buffer) <= _HEAD_READ_BYTES and (more := chunked.decode_next(buffer)):
+            while (
+                buffer
+                and len(data) + len(buffer) <= _HEAD_READ_BYTES
+                and (more := chunked.decode_next_body_bytes(buffer))
+            ):
                 data += more
             self.body_read = chunked.done
             if data or chunked.done:
                 return data
-            more = await self._connection.read_more(chunked.left, until)
+            more = await self._connection.read_next_bytes(chunked.left, until)
             if not more:
                 return None
             # Bypasses the connection's buffer, which is empty and would only cause extra copying.
@@ -396,7 +402,7 @@ class _Exchange:
             self._response_left -= len(data)
             assert self._response_left >= 0, "a response has more bytes than its Content-Length"
         elif self._in_chunks and data:
-            head, suffix = head + chunk_line(len(data)), b"\r\n"
+            head, suffix = head + encode_chunk_size_line(len(data)), b"\r\n"
         if len(head) + len(data) > _JOIN_BYTES_MAX:
             # With chunked encoding, unsent bytes cannot be handed back to the application, because all of a chunk's
             # data must follow its size line.

@@ -20,11 +20,11 @@ from hypercorn.typing import HTTPScope
 
 from api.runtime.http.conditions import http_date
 from api.runtime.http.messages import Response
-from api.runtime.server.http1 import approximate_scope, encode_closing_response
+from api.runtime.server.http1 import approximate_asgi_scope, encode_closing_response
 from api.runtime.server.sockets import AcceptedConnection
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.fairness import is_within_fair_share
-from cluster.idle import sleep_until_poll
+from cluster.idle import sleep_until_next_poll
 from cluster.limits import KIB, Limits
 from cluster.local.public import KEY_PASSWORD_VARIABLE
 from cluster.log import get_logger
@@ -59,7 +59,7 @@ type Stream = streams.Connection
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
 """A function that returns the response for an error, in the format of the request's protocol.
 
-The scope may be incomplete, like a scope from `http1.approximate_scope`.
+The scope may be incomplete, like a scope from `http1.approximate_asgi_scope`.
 """
 
 
@@ -97,7 +97,7 @@ class StallableSender(Protocol):
         """Reset the connection, and discard what is in its socket's buffer."""
 
 
-class StallTracker:
+class StalledClientTracker:
     """Tracks the sends that are waiting for their clients to read, and detects which clients have stalled."""
 
     def __init__(self, limits: Limits) -> None:
@@ -110,11 +110,11 @@ class StallTracker:
     def __len__(self) -> int:
         return len(self._stalled)
 
-    def begin_wait(self, sending: StallableSender) -> None:
+    def begin_wait_for_client(self, sending: StallableSender) -> None:
         """Record that a send has started to wait for its client."""
         self._waiting[sending] = trio.current_time()
 
-    def end_wait(self, sending: StallableSender) -> None:
+    def end_wait_for_client(self, sending: StallableSender) -> None:
         """Record that a send has stopped waiting for its client."""
         del self._waiting[sending]
         self._stalled.pop(sending, None)
@@ -124,22 +124,22 @@ class StallTracker:
         limits, now = self._limits, trio.current_time()
         for sending, since in list(self._waiting.items()):
             if now - since > limits.send_idle_s:
-                self._drop(sending, "send_idle_s")
+                self._drop_stalled_connection(sending, "send_idle_s")
             elif now - since < STALL_S:
                 break
             elif sending not in self._stalled:
                 self._stalled[sending] = sending.release_buffers()
         while len(self._stalled) > limits.stalled_connections_max:
-            self.close_oldest("stalled_connections_max")
+            self.close_longest_stalled_connection("stalled_connections_max")
         while sum(self._stalled.values()) > memory_budget.stalled_bytes_max(limits):
-            self.close_oldest("stalled_bytes_max")
+            self.close_longest_stalled_connection("stalled_bytes_max")
 
-    def close_oldest(self, limit: str, address: str | None = None) -> bool:
+    def close_longest_stalled_connection(self, limit: str, address: str | None = None) -> bool:
         """Close the connection that has been stalled longest, optionally only among those from `address`. Return False
         if there is none."""
         for sending in self._stalled:
             if address in (None, sending.address):
-                self._drop(sending, limit)
+                self._drop_stalled_connection(sending, limit)
                 return True
         return False
 
@@ -148,9 +148,9 @@ class StallTracker:
         now = trio.current_time()
         for sending in list(self._stalled):
             if now - self._waiting[sending] > least_s:
-                self._drop(sending, "shutdown_s")
+                self._drop_stalled_connection(sending, "shutdown_s")
 
-    def _drop(self, sending: StallableSender, limit: str) -> None:
+    def _drop_stalled_connection(self, sending: StallableSender, limit: str) -> None:
         stalled_s = round(trio.current_time() - self._waiting[sending], 1)
         _log.info("stalled_connection_ended", client=sending.address, stalled_s=stalled_s, limit=limit)
         self._stalled.pop(sending, None)
@@ -164,7 +164,7 @@ class Connections:
     def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
         self.limits = limits
         self.connections_max = memory_budget.connections_max(limits)
-        self.stalls = StallTracker(limits)
+        self.stalls = StalledClientTracker(limits)
         self._error_response = error_response
         self.open: set[ClosableConnection] = set()
         self._addresses: Counter[str] = Counter()
@@ -185,7 +185,7 @@ class Connections:
         self.waiting: Callable[[], int] = self.stalls.__len__
         """Returns the number of requests that are only waiting, either for a stalled client or in a long poll."""
 
-    def count_active(self) -> int:
+    def count_busy_connections(self) -> int:
         """Return the number of busy connections, which have a request in progress or have just finished one.
 
         Requests that are only waiting, for a stalled client or in a long poll, do not count.
@@ -201,21 +201,23 @@ class Connections:
         """
         limits, stalls = self.limits, self.stalls
         name = "connections_max"
-        if len(self.open) >= self.connections_max and not stalls.close_oldest(name):
+        if len(self.open) >= self.connections_max and not stalls.close_longest_stalled_connection(name):
             return _connection_limit_error(name, self.connections_max)
         name = "connections_per_address_max"
-        if self._addresses[address] >= limits.connections_per_address_max and not stalls.close_oldest(name, address):
+        if self._addresses[
+            address
+        ] >= limits.connections_per_address_max and not stalls.close_longest_stalled_connection(name, address):
             return _connection_limit_error(name, limits.connections_per_address_max)
         return None
 
-    def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
+    def build_and_log_refusal(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
         """Count and log a request that is refused before it reaches the application, and return the complete response
         as bytes.
 
         `head` is the part of the request that was received.
         """
         self.refused[error.code] += 1
-        scope = approximate_scope(head)
+        scope = approximate_asgi_scope(head)
         response = self._error_response(error, request_id, scope)
         _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)
         date = http_date(int(time.time() * 1000))
@@ -233,7 +235,7 @@ class Connections:
         if not self._addresses[address]:
             del self._addresses[address]
 
-    def count_for_caller(self, caller: str, address: str) -> TrilithError | None:
+    def count_connection_for_caller(self, caller: str, address: str) -> TrilithError | None:
         """Count an open connection towards a caller's share of the connection limits. Return an error instead if the
         share is exhausted.
 
@@ -249,12 +251,12 @@ class Connections:
         self._callers[caller] += 1
         return None
 
-    def uncount_for_caller(self, caller: str) -> None:
+    def uncount_connection_for_caller(self, caller: str) -> None:
         """Stop counting a connection towards a caller's share. Does nothing if `caller` is empty."""
         if left := self._callers.pop(caller, 1) - 1:
             self._callers[caller] = left
 
-    def close_idle(self, graceful_s: float) -> None:
+    def close_idle_connections(self, graceful_s: float) -> None:
         """Close connections that wait for a request, and those whose clients have read nothing for `graceful_s`."""
         for connection in self.open:
             connection.close_if_idle()
@@ -266,7 +268,7 @@ class Connections:
         All connections share this timer, because a timer for each would cost more than parsing the request.
         """
         while True:
-            await (trio.sleep if self.open else sleep_until_poll)(_WATCH_S)
+            await (trio.sleep if self.open else sleep_until_next_poll)(_WATCH_S)
             now = trio.current_time()
             for connection in self.open:
                 if connection.overdue_at < now:

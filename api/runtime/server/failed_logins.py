@@ -41,7 +41,7 @@ class FailedLogins:
         self._counts: OrderedDict[str, tuple[float, float]] = OrderedDict()
         self._waiting = 0
 
-    def with_login_delay(self, handler: Handler) -> Handler:
+    def with_failed_login_delay(self, handler: Handler) -> Handler:
         """Wrap a handler so that its responses to failed authentications are delayed."""
 
         async def handle(request: Request) -> Response:

@@ -32,7 +32,7 @@ type Origin = tuple[str, str, tuple[str, ...]]
 proxy headers."""
 
 
-class _Hop(NamedTuple):
+class _ProxyHop(NamedTuple):
     address: str
     is_trusted: bool
     is_public: bool
@@ -47,7 +47,7 @@ class TrustedProxies:
     def __init__(self, networks: Iterable[str], *, like_minio: bool = False) -> None:
         self._networks = [ipaddress.ip_network(text, strict=False) for text in networks]
         self._like_minio = like_minio
-        self._hop = lru_cache(maxsize=256)(self._parse_hop)
+        self._hop = lru_cache(maxsize=256)(self._parse_proxy_hop)
 
     def resolve_client(self, peer: str, scheme: str, headers: Mapping[str, str]) -> Origin:
         """Return the client's address, its scheme and the untrusted claimed addresses, for a request received from
@@ -66,7 +66,7 @@ class TrustedProxies:
             claims = [hop for hop in claims if hop.is_public and self._like_minio]
         return client, scheme, tuple({hop.address: None for hop in claims if hop.address != client})
 
-    def _parse_proxy_chain(self, name: str, value: str) -> list[_Hop]:
+    def _parse_proxy_chain(self, name: str, value: str) -> list[_ProxyHop]:
         """Return the addresses in a proxy header in reverse order, up to and including the first untrusted public
         address."""
         chain = []
@@ -76,7 +76,7 @@ class TrustedProxies:
                 break
         return chain
 
-    def _parse_hop(self, text: str) -> _Hop:
+    def _parse_proxy_hop(self, text: str) -> _ProxyHop:
         """Parse and classify one address from a proxy header, after removing its port, brackets and IPv6 zone."""
         if text.startswith("["):
             text = text[1:].partition("]")[0]
@@ -85,15 +85,15 @@ class TrustedProxies:
         try:
             address = ipaddress.ip_address(text.partition("%")[0])
         except ValueError:
-            return _Hop(_UNKNOWN, is_trusted=False, is_public=False)
+            return _ProxyHop(_UNKNOWN, is_trusted=False, is_public=False)
         if isinstance(address, ipaddress.IPv6Address):
             address = address.ipv4_mapped or address
-        return _Hop(
+        return _ProxyHop(
             str(address), any(address in network for network in self._networks), is_public_address(str(address))
         )
 
 
-def _first_untrusted_address(peer: str, chain: list[_Hop]) -> str:
+def _first_untrusted_address(peer: str, chain: list[_ProxyHop]) -> str:
     client = peer
     for hop in chain:
         if hop.address == _UNKNOWN:  # entries before an invalid one cannot be trusted

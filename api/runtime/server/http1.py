@@ -76,7 +76,7 @@ def drop_empty_lines(buffer: bytearray) -> None:
         del buffer[:2]
 
 
-def find_head_end(buffer: bytearray, searched: int, limits: Limits) -> int:
+def find_request_head_end(buffer: bytearray, searched: int, limits: Limits) -> int:
     """Return the position of the blank line that ends a request head, or -1 if the head is incomplete.
 
     `searched` is the number of bytes that an earlier call has already searched. Raises Refused if the head is too large
@@ -135,7 +135,7 @@ def _split_lines(block: bytes) -> list[bytes]:
     return lines
 
 
-def parse_head(block: bytes, limits: Limits) -> RequestHead:
+def parse_request_head(block: bytes, limits: Limits) -> RequestHead:
     """Parse a request head, given without its final blank line. Raises Refused if the head is malformed or has too many
     headers."""
     lines = _split_lines(block)
@@ -271,7 +271,7 @@ def _content_length(text: bytes | None) -> int:
     return int(text)
 
 
-def parse_chunk_line(line: bytes | bytearray) -> int:
+def parse_chunk_size_line(line: bytes | bytearray) -> int:
     """Return the size of a chunk, given its size line including the CRLF. Raises Refused if the line is malformed."""
     match = _CHUNK_LINE.fullmatch(line)
     if match is None:
@@ -291,7 +291,7 @@ class ChunkedDecoder:
         self._searched = 0  # the number of trailer bytes searched so far
         self.done = False
 
-    def decode_next(self, buffer: bytearray) -> bytes:
+    def decode_next_body_bytes(self, buffer: bytearray) -> bytes:
         """Remove and return the next bytes of the body from the buffer. Return b"" if the buffer has none or the body
         is complete.
 
@@ -305,7 +305,7 @@ class ChunkedDecoder:
                 self._closing = not self.left
                 return piece
             if self._trailers:
-                self._take_trailers(buffer)
+                self._consume_trailers(buffer)
                 return b""
             if self._closing:
                 if len(buffer) < 2:
@@ -321,12 +321,12 @@ class ChunkedDecoder:
                         f"invalid chunked encoding: a chunk's size line is longer than {CHUNK_LINE_BYTES_MAX} bytes"
                     )
                 return b""
-            self.left = parse_chunk_line(buffer[: end + 1])
+            self.left = parse_chunk_size_line(buffer[: end + 1])
             self._trailers = not self.left
             del buffer[: end + 1]
         return b""
 
-    def _take_trailers(self, buffer: bytearray) -> None:
+    def _consume_trailers(self, buffer: bytearray) -> None:
         end = find_trailers_end(buffer, self._searched, self._limits)
         self._searched = len(buffer)
         if end >= 0:
@@ -334,7 +334,7 @@ class ChunkedDecoder:
             self.done = True
 
 
-def approximate_scope(raw: bytes) -> HTTPScope:
+def approximate_asgi_scope(raw: bytes) -> HTTPScope:
     """Return an approximate ASGI scope for a rejected request head. It is only good enough to choose the format of the
     error response."""
     line, *lines = raw.split(b"\n")
@@ -387,7 +387,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 """The end of a chunked response without trailers."""
 
 
-def chunk_line(size: int) -> bytes:
+def encode_chunk_size_line(size: int) -> bytes:
     """Return the size line that precedes a chunk of `size` bytes. `size` must not be 0, and the caller must send CRLF
     after the chunk."""
     return b"%x\r\n" % size

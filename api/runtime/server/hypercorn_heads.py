@@ -10,10 +10,10 @@ from api.runtime.server.http1 import (
     CHUNK_LINE_BYTES_MAX,
     RequestHead,
     drop_empty_lines,
-    find_head_end,
+    find_request_head_end,
     find_trailers_end,
-    parse_chunk_line,
-    parse_head,
+    parse_chunk_size_line,
+    parse_request_head,
 )
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -22,7 +22,7 @@ _HIDDEN_FROM_H11 = frozenset({b"expect", b"upgrade"})
 """The headers that are hidden from h11, because h11 would handle them by its own rules."""
 
 
-class StrictBuffer(ReceiveBuffer):
+class StrictReceiveBuffer(ReceiveBuffer):
     """The receive buffer of one connection. `head` contains the most recent request head, as far as it was received."""
 
     def __init__(self, limits: Limits, connection: h11.Connection) -> None:
@@ -32,7 +32,7 @@ class StrictBuffer(ReceiveBuffer):
         self._searched = 0
         self.head = b""
 
-    def discard_all(self) -> None:
+    def discard_buffered_bytes(self) -> None:
         """Discard all buffered bytes."""
         self._extract(len(self._data))
 
@@ -40,29 +40,29 @@ class StrictBuffer(ReceiveBuffer):
         """Return the lines of a request head, [] after trailers, or None if the input is incomplete. Raises Refused if
         it is malformed."""
         in_body = self._connection.their_state is h11.SEND_BODY
-        lines = self._take_trailers() if in_body else self._take_head()
+        lines = self._extract_trailers() if in_body else self._extract_request_head()
         self._searched = len(self._data) if lines is None else 0
         return lines
 
-    def _take_trailers(self) -> list[bytearray] | None:
+    def _extract_trailers(self) -> list[bytearray] | None:
         end = find_trailers_end(self._data, self._searched, self._limits)
         if end < 0:
             return None
         self._extract(end)
         return []
 
-    def _take_head(self) -> list[bytearray] | None:
+    def _extract_request_head(self) -> list[bytearray] | None:
         drop_empty_lines(self._data)
         self.head = b""
         try:
-            end = find_head_end(self._data, self._searched, self._limits)
+            end = find_request_head_end(self._data, self._searched, self._limits)
         except Refused:
             self.head = bytes(self._data)
             raise
         if end < 0:
             return None
         self.head = bytes(self._extract(end + 4)[:-4])
-        return _head_to_h11_lines(parse_head(self.head, self._limits))
+        return _head_to_h11_lines(parse_request_head(self.head, self._limits))
 
     def maybe_extract_next_line(self) -> bytearray | None:
         """Return the size line of a chunk, or None if the line is incomplete. Raises Refused if the line is malformed
@@ -73,10 +73,10 @@ class StrictBuffer(ReceiveBuffer):
                 "BadRequest",
                 f"invalid chunked encoding: a chunk's size line is longer than {CHUNK_LINE_BYTES_MAX} bytes",
             )
-        return None if line is None else bytearray(b"%x\r\n" % parse_chunk_line(line))
+        return None if line is None else bytearray(b"%x\r\n" % parse_chunk_size_line(line))
 
     def is_next_line_obviously_invalid_request_line(self) -> bool:
-        """Return False, because `find_head_end` has already checked the start of the request line."""
+        """Return False, because `find_request_head_end` has already checked the start of the request line."""
         return False
 
 

@@ -29,7 +29,7 @@ from hypercorn.typing import AppWrapper, ASGIReceiveEvent, ASGISendEvent, Connec
 from hypercorn.utils import suppress_body
 
 from api.runtime.server.connection_limits import ClientGone, Connections
-from api.runtime.server.hypercorn_heads import StrictBuffer
+from api.runtime.server.hypercorn_heads import StrictReceiveBuffer
 from cluster.errors import Refused
 from cluster.log import get_logger
 
@@ -40,7 +40,7 @@ send costs more than the copy."""
 _log = get_logger("server")
 
 
-class StrictStream(HTTPStream):
+class NoCopyHttpStream(HTTPStream):
     """Hypercorn's stream for one request and its response, changed so that it does not copy the response body."""
 
     async def app_send(self, message: ASGISendEvent | None) -> None:
@@ -55,7 +55,7 @@ class StrictStream(HTTPStream):
             await self._send_closed()
 
 
-class StrictProtocol(H11Protocol):
+class StrictHttp11Protocol(H11Protocol):
     """Hypercorn's HTTP/1.1 protocol for one connection, with the stricter parsing rules of `http1`."""
 
     connection: h11.Connection
@@ -65,7 +65,7 @@ class StrictProtocol(H11Protocol):
         app: AppWrapper,
         config: ServerConfig,
         context: WorkerContext,
-        task_group: "StrictTaskGroup",
+        task_group: "ConnectionTaskGroup",
         connection_state: ConnectionState,
         ssl: bool,
         client: tuple[str, int] | None,
@@ -78,14 +78,14 @@ class StrictProtocol(H11Protocol):
         super().__init__(app, config, context, task_group, connection_state, ssl, client, server, send)
         limits = connections.limits
         self.connection = h11.Connection(h11.SERVER, max_incomplete_event_size=2 * limits.request_head_bytes_max)
-        self._buffer = self.connection._receive_buffer = StrictBuffer(limits, self.connection)
+        self._buffer = self.connection._receive_buffer = StrictReceiveBuffer(limits, self.connection)
         self._connections = connections
         self._ids = ids
         self._head = b""  # the response head, held back until the first body bytes or the end of the response
         task_group.before_receive = self._send_continue_if_expected
 
     @property
-    def head_has_begun(self) -> bool:
+    def has_partial_request_head(self) -> bool:
         """Whether the client has sent part of a request head, but not all of it."""
         return self.connection.their_state is h11.IDLE and bool(self.connection.trailing_data[0])
 
@@ -133,18 +133,18 @@ class StrictProtocol(H11Protocol):
     async def _handle_events(self) -> None:
         while True:
             if self.connection.their_state is h11.MUST_CLOSE:  # nothing follows the last request (RFC 9112 9.6)
-                self._buffer.discard_all()
+                self._buffer.discard_buffered_bytes()
                 break
             try:
                 event = self.connection.next_event()
             except Refused as error:
-                await self._refuse(error)
+                await self._refuse_request(error)
                 break
             except h11.RemoteProtocolError as error:
                 # h11's messages quote the input after a colon. That part is removed, because the input may contain a
                 # key.
                 what = str(error).partition(":")[0].partition(" b'")[0][:120]
-                await self._refuse(Refused("BadRequest", f"not valid HTTP/1.1: {what}"))
+                await self._refuse_request(Refused("BadRequest", f"not valid HTTP/1.1: {what}"))
                 break
             if isinstance(event, h11.Request):
                 await self.send(Updated(idle=False))
@@ -159,16 +159,16 @@ class StrictProtocol(H11Protocol):
             elif isinstance(event, h11.EndOfMessage):
                 await self.stream.handle(EndBody(stream_id=STREAM_ID))
 
-    async def _refuse(self, error: Refused) -> None:
+    async def _refuse_request(self, error: Refused) -> None:
         if self.connection.our_state in (h11.IDLE, h11.SEND_RESPONSE):
             self.connection.send_failed()  # the application can no longer respond
             client = self.client[0] if self.client else ""
-            response = self._connections.refuse(error, next(self._ids), client, self._buffer.head)
+            response = self._connections.build_and_log_refusal(error, next(self._ids), client, self._buffer.head)
             await self.send(RawData(data=response))
         await self.send(Closed())
 
     async def _create_stream(self, request: h11.Request) -> None:
-        self.stream = StrictStream(
+        self.stream = NoCopyHttpStream(
             self.app,
             self.config,
             self.context,
@@ -191,7 +191,7 @@ class StrictProtocol(H11Protocol):
         )
 
 
-class StrictTaskGroup(TaskGroup):
+class ConnectionTaskGroup(TaskGroup):
     """Runs the application for each request of one connection. `before_receive` is awaited before each of its reads."""
 
     before_receive: Callable[[], Awaitable[None]]

@@ -35,7 +35,7 @@ from api.runtime.server.connection_limits import (
     reject_connection,
     send_all,
 )
-from api.runtime.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
+from api.runtime.server.hypercorn_protocol import ConnectionTaskGroup, StrictHttp11Protocol
 from cluster.ports import unmap_ipv4_address
 
 _SEND_IDLE_S = 60.0
@@ -43,7 +43,7 @@ _SEND_IDLE_S = 60.0
 send has borrowed."""
 
 
-class StrictServer(TCPServer):
+class LimitEnforcingTcpServer(TCPServer):
     """Serves one connection with Hypercorn, and enforces the connection limits and timeouts."""
 
     def __init__(
@@ -79,7 +79,7 @@ class StrictServer(TCPServer):
         address = client[0]
         full = self._connections.check_new_connection(address)
         if full is not None:
-            await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
+            await reject_connection(stream, self._connections.build_and_log_refusal(full, next(self._ids), address))
             return
         self._connections.add(self, address)
         try:
@@ -90,9 +90,9 @@ class StrictServer(TCPServer):
             self._connections.discard(self, address)
 
     async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
-        async with StrictTaskGroup() as task_group:
-            assert isinstance(task_group, StrictTaskGroup)
-            self._protocol = StrictProtocol(  # replaces Hypercorn's wrapper, which negotiates HTTP/2
+        async with ConnectionTaskGroup() as task_group:
+            assert isinstance(task_group, ConnectionTaskGroup)
+            self._protocol = StrictHttp11Protocol(  # replaces Hypercorn's wrapper, which negotiates HTTP/2
                 self.app,
                 self.config,
                 self.context,
@@ -125,7 +125,7 @@ class StrictServer(TCPServer):
             await self._protocol.handle(RawData(data))
             if not data:
                 break
-            if self._idle and self._head_deadline is None and self._protocol.head_has_begun:
+            if self._idle and self._head_deadline is None and self._protocol.has_partial_request_head:
                 self._head_deadline = trio.current_time() + HEAD_TIMEOUT_S
         if self._ending:
             await lingering_close(self._stream)
@@ -186,6 +186,6 @@ def hypercorn_handler(
 
     async def handle(stream: Stream) -> None:
         with closing(stream):
-            await StrictServer(wrapped, config, context, stream, connections, ids).run()
+            await LimitEnforcingTcpServer(wrapped, config, context, stream, connections, ids).run()
 
     return handle

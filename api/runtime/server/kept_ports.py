@@ -45,7 +45,7 @@ def close_unused_inherited_sockets() -> None:
             unused.close()
 
 
-def was_restarted() -> bool:
+def was_process_reexecuted() -> bool:
     return KEPT_PORTS_VARIABLE in os.environ
 
 
@@ -56,7 +56,7 @@ def keep_ports_open() -> None:
             _kept[listen] = os.dup(bound.fileno())
 
 
-def has_kept_ports() -> bool:
+def has_ports_kept_open_for_restart() -> bool:
     return bool(_kept)
 
 

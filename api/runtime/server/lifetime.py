@@ -11,7 +11,7 @@ import trio
 from cluster.exit_codes import RoleExit
 from cluster.log import get_logger
 from cluster.process import make_malloc_retain_freed_memory
-from cluster.tasks import split_into_waits
+from cluster.tasks import split_timeout_into_short_waits
 
 _log = get_logger("api")
 
@@ -49,12 +49,12 @@ async def await_shutdown_signal(
 
 def begin_shutdown(stopping: trio.Event, shutdown_s: float) -> None:
     """Set `stopping`, and force the process to exit if it is still running shortly before `shutdown_s` has passed."""
-    threading.Thread(target=_exit_after, args=(_FORCED_EXIT_SHARE * shutdown_s,), daemon=True).start()
+    threading.Thread(target=_force_exit_after_delay, args=(_FORCED_EXIT_SHARE * shutdown_s,), daemon=True).start()
     stopping.set()
 
 
-def _exit_after(seconds: float) -> None:
-    for wait_s in split_into_waits(seconds):
+def _force_exit_after_delay(seconds: float) -> None:
+    for wait_s in split_timeout_into_short_waits(seconds):
         time.sleep(wait_s)
     threading.Timer(_EXIT_LOG_WAIT_S, os._exit, (RoleExit.INTERNAL,)).start()
     _log.error("stop_timed_out", seconds=seconds)

@@ -65,7 +65,7 @@ class FinishedRequest(msgspec.Struct, frozen=True):
     sent_bytes: int
 
 
-class TimedBody:
+class TimeLimitedRequestBody:
     """An async iterator over a request body that enforces timeouts and rate limits.
 
     Iteration raises Refused (RequestTimeout) if the client is too slow, Refused (IncompleteBody) if the connection
@@ -83,7 +83,7 @@ class TimedBody:
         self._received = 0
         self.total = 0
 
-    def __aiter__(self) -> "TimedBody":
+    def __aiter__(self) -> "TimeLimitedRequestBody":
         return self
 
     async def __anext__(self) -> bytes:
@@ -233,7 +233,7 @@ class ObjectPort:
                     request_id, method, path, status, reply.sent, seconds, code, client=client, user=user
                 )
                 if self.observer is not None:
-                    read = request.body.total if request and isinstance(request.body, TimedBody) else 0
+                    read = request.body.total if request and isinstance(request.body, TimeLimitedRequestBody) else 0
                     self.observer(
                         FinishedRequest(
                             request_id, client, method, path, log_fields, status, code, seconds, read, reply.sent
@@ -257,7 +257,7 @@ class ObjectPort:
         headers = parse_headers(exchange.headers)
         length = None if "transfer-encoding" in headers else int(headers.get("content-length", 0))
         client, scheme, claimed = self._origin(exchange.peer, exchange.scheme, headers)
-        body = NO_BODY if length == 0 else TimedBody(exchange, self._limits, self._counters, ticket)
+        body = NO_BODY if length == 0 else TimeLimitedRequestBody(exchange, self._limits, self._counters, ticket)
         method, path, query = exchange.method, exchange.path, exchange.query
         ticket.client, deadline = client, ticket.began + self._deadline_s
         tls = exchange.tls_version if client == exchange.peer else ""

@@ -16,10 +16,10 @@ from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.local.changes import POLL_S, wait_for_config_value
-from cluster.local.first_layout import was_created_as_server
+from cluster.local.first_layout import was_created_by_server_command
 from cluster.local.public import CERTIFICATE, KEY
 from cluster.log import get_logger
-from cluster.ports import is_loopback, join_listen
+from cluster.ports import format_listen_address, is_loopback
 
 _WORKER = "public_port"
 
@@ -52,7 +52,8 @@ async def open_public_port(
             "`trilith up` with that port on loopback"
         )
         await trio.sleep_forever()
-    if host == "0.0.0.0" and was_created_as_server(config):  # noqa: S104 - MinIO also listens on IPv6 for this address
+    # MinIO also listens on IPv6 for this address.
+    if host == "0.0.0.0" and was_created_by_server_command(config):  # noqa: S104
         host = "::"
     folder, logged = config.path(config.identity.tls), ""
     # Without SO_REUSEPORT, the public socket could not bind to the same port number as the loopback socket.
@@ -61,7 +62,7 @@ async def open_public_port(
     while True:
         try:
             context = ReloadingCertificate(str(folder / CERTIFICATE), str(folder / KEY)).context
-            bound = bind(join_listen(host, port), shared=True)
+            bound = bind(format_listen_address(host, port), shared=True)
         except Refused as error:
             if error.code != logged:
                 _log.error("not_listening", code=error.code, reason=error.message)
@@ -70,7 +71,7 @@ async def open_public_port(
             await trio.sleep(POLL_S)
         else:
             state.record_success()
-            _log.info("listening", **{name: f"https://{join_listen(host, port)}"})
+            _log.info("listening", **{name: f"https://{format_listen_address(host, port)}"})
             return Listener(bound, context)
 
 

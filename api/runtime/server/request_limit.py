@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from cluster.errors import TrilithError
-from cluster.idle import is_idle, sleep_until_poll
+from cluster.idle import is_idle, sleep_until_next_poll
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
@@ -29,7 +29,7 @@ PROBE_S = 0.5
 _log = get_logger("http")
 
 
-class RequestLimit:
+class AdaptiveRequestLimit:
     """The adaptive limit on the concurrent requests of one process. It stays at `limits.requests_in_flight_max` unless
     `run` is running."""
 
@@ -51,7 +51,7 @@ class RequestLimit:
         returns the part of the latency that slow disks cause, which fewer requests would not reduce.
         """
         while True:
-            await (trio.sleep if in_flight() else sleep_until_poll)(PROBE_S)
+            await (trio.sleep if in_flight() else sleep_until_next_poll)(PROBE_S)
             if is_idle() and not in_flight() and self.requests_max == self._highest:
                 continue
             began = trio.current_time()
@@ -59,9 +59,9 @@ class RequestLimit:
                 await read()
             except TrilithError:
                 continue
-            self.adjust_to_latency(trio.current_time() - began - disk_delay_s(), in_flight())
+            self.adjust_to_metadata_latency(trio.current_time() - began - disk_delay_s(), in_flight())
 
-    def adjust_to_latency(self, read_s: float, in_flight: int) -> None:
+    def adjust_to_metadata_latency(self, read_s: float, in_flight: int) -> None:
         """Lower or raise the limit, given that a metadata read took `read_s` seconds."""
         before = self.requests_max
         if read_s > self._slow_s:

@@ -13,7 +13,7 @@ from collections.abc import Callable
 import trio
 
 from api.runtime.http.messages import Buffer
-from api.runtime.server.connection_limits import ClientGone, StallTracker, Stream
+from api.runtime.server.connection_limits import ClientGone, StalledClientTracker, Stream
 
 _EMPTY_VIEW = memoryview(b"")
 
@@ -25,7 +25,7 @@ memory stay in use."""
 class Sender:
     """The sending side of one connection. Only one task may send at a time."""
 
-    def __init__(self, stream: Stream, stalls: StallTracker) -> None:
+    def __init__(self, stream: Stream, stalls: StalledClientTracker) -> None:
         self._stream = stream
         self._stalls = stalls
         self._own_bytes = 0  # the number of unsent bytes of the `own` argument of `send`
@@ -53,16 +53,16 @@ class Sender:
                 self._own_bytes = len(own)
                 if not (own or self._lent or stream.unsent):
                     return self._returned_bytes
-                await self._wait_writable()
+                await self._wait_until_socket_writable()
                 if self._returned_bytes:
-                    self._check_connected()
+                    self._check_client_connected()
                 sent = stream.send_nowait(own, self._lent)
         except (trio.BrokenResourceError, OSError) as error:
             raise ClientGone(f"the client has disconnected: {str(error) or type(error).__name__}") from error
         finally:
             self._take_back, self._lent = None, _EMPTY_VIEW
 
-    def _check_connected(self) -> None:
+    def _check_client_connected(self) -> None:
         """Check that the client is still connected, so that a download does not refetch the unsent bytes for nothing.
 
         Raises OSError if the socket has a pending error.
@@ -71,12 +71,12 @@ class Sender:
         if error:
             raise OSError(error, os.strerror(error))
 
-    async def _wait_writable(self) -> None:
-        self._stalls.begin_wait(self)
+    async def _wait_until_socket_writable(self) -> None:
+        self._stalls.begin_wait_for_client(self)
         try:
             await self._stream.wait_writable()
         finally:
-            self._stalls.end_wait(self)
+            self._stalls.end_wait_for_client(self)
 
     def release_buffers(self) -> int:
         """Release the borrowed buffer because the client has stalled. Return the approximate number of bytes of memory

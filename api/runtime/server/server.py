@@ -21,14 +21,14 @@ from api.runtime.server.connection import Connection
 from api.runtime.server.connection_limits import CLIENT_ERRORS, Connections, Stream
 from api.runtime.server.exchanges import Exchange
 from api.runtime.server.hypercorn_server import hypercorn_handler
-from api.runtime.server.kept_ports import has_kept_ports
+from api.runtime.server.kept_ports import has_ports_kept_open_for_restart
 from api.runtime.server.sockets import Listener
 from cluster.containment import log_or_reraise_connection_error
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 from cluster.ports import BACKLOG
 from cluster.rpc.streams import tcp_connection
-from cluster.tasks import cancel_after
+from cluster.tasks import cancel_after_unfrozen_time
 
 _ACCEPTS_MAX = 64
 """The maximum number of connections that are accepted before other tasks run again.
@@ -90,7 +90,7 @@ async def serve(
             log_or_reraise_connection_error(error, expected=CLIENT_ERRORS)
 
     def accept_pending(listener: Listener, most: int) -> None:
-        arrivals = listener.accept_pending(most)
+        arrivals = listener.accept_pending_connections(most)
         if connections.pass_on is not None:
             arrivals = connections.pass_on(arrivals, listener not in listeners)
         for client, tls in arrivals:
@@ -107,7 +107,7 @@ async def serve(
                     await trio.sleep(_ACCEPT_PAUSE_S)
         finally:
             with closing(listener), suppress(OSError):
-                if stopping.is_set() and not has_kept_ports():
+                if stopping.is_set() and not has_ports_kept_open_for_restart():
                     accept_pending(listener, 2 * BACKLOG)
 
     async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
@@ -125,6 +125,6 @@ async def serve(
                 await stopping.wait()
                 accepting.cancel_scope.cancel()
             await context.terminated.set()
-            connections.close_idle(graceful_s)
-            timing.start_soon(cancel_after, requests.cancel_scope, graceful_s)
+            connections.close_idle_connections(graceful_s)
+            timing.start_soon(cancel_after_unfrozen_time, requests.cancel_scope, graceful_s)
         timing.cancel_scope.cancel()

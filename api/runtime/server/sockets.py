@@ -8,7 +8,7 @@ import trio
 
 from api.runtime.server.kept_ports import register_listener, take_inherited_socket
 from cluster.errors import Refused
-from cluster.ports import BACKLOG, join_listen, make_listen_socket, parse_listen
+from cluster.ports import BACKLOG, format_listen_address, make_listen_socket, parse_listen_address
 
 type AcceptedConnection = tuple[socket.socket, ssl.SSLContext | None]
 
@@ -27,7 +27,7 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
 
 
 def _new_socket(listen: str, *, shared: bool) -> socket.socket:
-    host, port = parse_listen(listen)
+    host, port = parse_listen_address(listen)
     try:
         bound, address = make_listen_socket(host, port)
     except OSError as error:
@@ -52,7 +52,7 @@ class Listener:
         bound.setblocking(False)
         self.socket, self.tls = bound, tls
 
-    def accept_pending(self, most: int) -> list[AcceptedConnection]:
+    def accept_pending_connections(self, most: int) -> list[AcceptedConnection]:
         """Accept and return up to `most` pending connections.
 
         Raises OSError if the process has too few file descriptors or too little memory to accept even one.
@@ -72,7 +72,7 @@ class Listener:
         self.socket.close()
 
 
-def address_of(bound: socket.socket) -> str:
+def socket_address_of(bound: socket.socket) -> str:
     """Return the `HOST:PORT` that a socket is bound to."""
     host, port = bound.getsockname()[:2]
-    return join_listen(host, port)
+    return format_listen_address(host, port)

@@ -64,7 +64,7 @@ class WorkerState(msgspec.Struct, array_like=True):
             self.failing_since = self.error_at
 
 
-class GarbageState(msgspec.Struct, array_like=True):
+class GarbageCollectionBacklog(msgspec.Struct, array_like=True):
     """The backlog of garbage collection.
 
     `chunks` is the number of chunks that are due for deletion, and `due_at` is when the oldest of them became due.
@@ -101,7 +101,7 @@ class WorkerStates(msgspec.Struct, array_like=True):
     states: list[WorkerState] = []
     epoch: int = 0
     encoded_at: float = 0.0
-    garbage: GarbageState | None = None
+    garbage: GarbageCollectionBacklog | None = None
     limited: list[tuple[str, str]] = []
     """The kind and name of each user or bucket whose rate limit has recently refused requests."""
     phase: Phase = "serving"

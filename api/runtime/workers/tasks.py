@@ -9,7 +9,7 @@ import msgspec
 import trio
 
 from cluster.config import Config
-from cluster.errors import UNDECODABLE, Unavailable, WireError, from_wire
+from cluster.errors import UNDECODABLE, Unavailable, WireError, error_from_wire
 
 
 class ReplaceNode(msgspec.Struct, frozen=True, tag="replace_node"):
@@ -51,4 +51,4 @@ async def run_task_in_subprocess(config: Config, task: Task) -> None:
             raise Unavailable(
                 "TaskFailed", f"the task's process exited with code {done.returncode}: {output}"
             ) from None
-        raise from_wire(error)
+        raise error_from_wire(error)

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.steward import ReserveRateLimitTime
 from metaraft.protocol.slices import ALL_SLICES, Share
@@ -30,7 +30,7 @@ async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[Non
     began = trio.current_time()
     yield
     pause_s = sleep_per_step * (trio.current_time() - began)
-    record_progress(pause_s)
+    record_step_progress(pause_s)
     await trio.sleep(pause_s)
 
 
@@ -44,7 +44,7 @@ class BandwidthLimiter:
         """Wait until a transfer of this many bytes may start."""
         start_at = max(trio.current_time(), self._start_at)
         self._start_at = start_at + size / max(1, bytes_per_s)
-        record_progress(start_at - trio.current_time())
+        record_step_progress(start_at - trio.current_time())
         await trio.sleep_until(start_at)
 
 

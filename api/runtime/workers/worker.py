@@ -89,20 +89,20 @@ def record_error(error: TrilithError, subject: str) -> None:
         step.may_succeed, step.error_at = False, trio.current_time()
 
 
-def record_postponed() -> None:
+def record_postponed_retry() -> None:
     """Record that the current worker step has postponed the retry of failed work, so that the step does not count as a
     success."""
     if step := _current_step.get():
         step.may_succeed = False
 
 
-def record_paused(*, is_paused: bool) -> None:
+def record_worker_paused(*, is_paused: bool) -> None:
     """Record whether the current worker step is idle because the cluster is paused."""
     if step := _current_step.get():
         step.state.is_paused = is_paused
 
 
-def record_progress(pause_s: float = 0.0) -> None:
+def record_step_progress(pause_s: float = 0.0) -> None:
     """Record that the current worker step is making progress, and will continue after `pause_s`.
 
     A step may take hours, so progress can also count as a success.
@@ -113,7 +113,7 @@ def record_progress(pause_s: float = 0.0) -> None:
             step.state.record_success()
 
 
-def record_iteration_completed() -> None:
+def record_worker_loop_iteration() -> None:
     """Record that a worker step that runs indefinitely, supervising long-running tasks, has completed one iteration of
     its loop."""
     if step := _current_step.get():
@@ -144,7 +144,10 @@ async def _run_worker_loop(worker: Worker, state: WorkerState, timings: Timings,
                 log(code=code, reason=reason)
             if code == "StaleSteward":
                 all_workers.cancel()
-            wait_s, logged = Backoff(timings.reconnect_s, worker.backoff_s_max).delay_after(state.failures), code
+            wait_s, logged = (
+                Backoff(timings.reconnect_s, worker.backoff_s_max).delay_after_failures(state.failures),
+                code,
+            )
         if state.error_at is not None and state.error_at >= began:
             failed_after_s = state.error_at - began
         elif not state.failures:

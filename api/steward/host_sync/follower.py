@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from api.runtime.workers.states import WorkerStates
 from api.runtime.workers.worker import Worker, run_workers
 from api.steward.host_sync.envelope import Recipient
-from api.steward.host_sync.items import SETTING_PREFIX, item_files, read_item
+from api.steward.host_sync.items import SETTING_PREFIX, read_shared_item, shared_item_files
 from api.steward.host_sync.registration import (
     SyncState,
     change_registry,
@@ -24,24 +24,24 @@ from api.steward.host_sync.registration import (
 from api.steward.host_sync.sharing import (
     apply_shared_items,
     decrypt_shared_items,
-    deferred_changes,
     forget_applied_versions,
     items_from_fork,
     own_decryption_key,
     share_items,
+    unshared_local_changes,
 )
 from api.steward.host_sync.survey import SERVER_ROLES, collect_node_keys
 from cluster.config import FILE_NAME, Config
 from cluster.errors import TrilithError
 from cluster.host_files import CA_KEY, CLUSTER_KEY, MINIO_CONFIG, ROOT_KEY
 from cluster.identity import NodeIdentity, file_version, has_ca_key
-from cluster.idle import idle_since
+from cluster.idle import process_idle_since
 from cluster.local.key_files import apis_with_outdated_keys
 from cluster.local.settings import setting_keys
 from cluster.log import get_logger
 from cluster.node_keys.host_keys import HostKeys, collect_host_keys, reload_config
 from cluster.node_keys.peer_check import read_node_key
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, with_host_keys_replaced
+from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, registry_with_host_keys_replaced
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.node_keys import SetHostState
@@ -108,10 +108,12 @@ class HostSync:
         self._synced = synced = await read_sync_state(config, meta, self._synced)
         if synced is None:
             return
-        keys, recipient = await self._own_keys()
+        keys, recipient = await self._load_host_keys()
         inputs = (synced, keys, self._own and self._own[0])
         settled, settled_at = self._settled
-        is_recent = trio.current_time() < settled_at + (IDLE_COMPARE_S if idle_since() < settled_at else COMPARE_S)
+        is_recent = trio.current_time() < settled_at + (
+            IDLE_COMPARE_S if process_idle_since() < settled_at else COMPARE_S
+        )
         if skips_settled and settled == inputs and is_recent:
             return
         if await self._register_own_keys(synced.registry, keys, recipient):
@@ -124,7 +126,7 @@ class HostSync:
             await collect_node_keys(config, meta, self._me, own_registry_signer(config))
             self._survey_at = trio.current_time() + SURVEY_S
 
-    async def _own_keys(self) -> tuple[HostKeys, Recipient]:
+    async def _load_host_keys(self) -> tuple[HostKeys, Recipient]:
         """Return this host's keys. They are read again when the configuration or the folder `tls` has changed."""
         config = self._config
         version = (self._config_version, file_version(config.path(config.identity.tls)))
@@ -150,11 +152,11 @@ class HostSync:
         if (registry.signature, keys, host) == self._registered:
             return False
         sponsor = own_registry_signer(self._config)
-        if with_host_keys_replaced(registry, host, keys, sponsor) == registry:
+        if registry_with_host_keys_replaced(registry, host, keys, sponsor) == registry:
             self._registered = (registry.signature, keys, host)
             return False
         await change_registry(
-            self._config, self._meta, lambda before: with_host_keys_replaced(before, host, keys, sponsor)
+            self._config, self._meta, lambda before: registry_with_host_keys_replaced(before, host, keys, sponsor)
         )
         return True
 
@@ -173,7 +175,7 @@ class HostSync:
         again = await read_sync_state(config, self._meta)  # another process may have applied a newer revision
         if again is None or again.files != synced.files:
             return set()
-        unshared = {name for name in names - items.keys() if _can_share(config, name)}
+        unshared = {name for name in names - items.keys() if _must_match_on_all_hosts(config, name)}
         if names - unshared:
             _log.warning("shared_files_of_a_fork", items=sorted(names - unshared))
             await trio.to_thread.run_sync(forget_applied_versions, config, names - unshared)
@@ -182,20 +184,20 @@ class HostSync:
     async def _sync_shared_files(self, synced: SyncState, recipient: Recipient, items: dict[str, bytes]) -> HostState:
         config, meta, files = self._config, self._meta, synced.files
         of_fork = await self._discard_fork_versions(synced, items)
-        wanted = {name for state in synced.hosts for name in state.differing if _can_share(config, name)}
+        wanted = {name for state in synced.hosts for name in state.differing if _must_match_on_all_hosts(config, name)}
         if wanted := wanted - items.keys() - of_fork:
             files = await share_items(
-                config, meta, recipient, {one: read_item(config, one) for one in wanted}, files.versions
+                config, meta, recipient, {one: read_shared_item(config, one) for one in wanted}, files.versions
             )
         elif CA_KEY not in items and has_ca_key(config.path(config.identity.tls)):
-            files = await share_items(config, meta, recipient, {CA_KEY: read_item(config, CA_KEY)})
+            files = await share_items(config, meta, recipient, {CA_KEY: read_shared_item(config, CA_KEY)})
         elif (
-            MINIO_CONFIG not in {*items, *of_fork} and item_files(config, MINIO_CONFIG)[0].exists()
+            MINIO_CONFIG not in {*items, *of_fork} and shared_item_files(config, MINIO_CONFIG)[0].exists()
         ):  # share a MinIO configuration file that was created before the cluster had other hosts
-            files = await share_items(config, meta, recipient, {MINIO_CONFIG: read_item(config, MINIO_CONFIG)})
+            files = await share_items(config, meta, recipient, {MINIO_CONFIG: read_shared_item(config, MINIO_CONFIG)})
         elif items and files.wrapped.keys() != {entry.key.public for entry in synced.registry.recipients}:
             files = await share_items(config, meta, recipient, {})
-        if deferred := await trio.to_thread.run_sync(deferred_changes, config, files):
+        if deferred := await trio.to_thread.run_sync(unshared_local_changes, config, files):
             files = await share_items(config, meta, recipient, deferred, files.versions)
         state = await trio.to_thread.run_sync(apply_shared_items, config, files, recipient)
         foreign_keys = await trio.to_thread.run_sync(_nodes_with_foreign_keys_here, config, synced, recipient)
@@ -209,7 +211,7 @@ class HostSync:
         return state
 
 
-def _can_share(config: Config, name: str) -> bool:
+def _must_match_on_all_hosts(config: Config, name: str) -> bool:
     """Return whether a shared item (a setting or a group of files) is expected to be equal on all hosts, even before
     any host has shared it."""
     return name in (ROOT_KEY, CLUSTER_KEY, MINIO_CONFIG, *(SETTING_PREFIX + key for key in setting_keys(config)))

@@ -18,7 +18,7 @@ from cluster.host_files import CERTIFICATE, CLUSTER_KEY, HOST_FILES
 from cluster.identity import read_cluster_keys
 from cluster.local.address import apply_address_change, find_local_address_and_nodes
 from cluster.local.hosts import AddressChange
-from cluster.local.public import is_renewal_of, renew_certificate_if_due
+from cluster.local.public import is_installed_certificate_renewal, renew_certificate_if_due
 from cluster.local.settings import change_settings, setting_value, use_public_certificate
 from cluster.sealing import ClusterKeys, key_id
 
@@ -38,17 +38,17 @@ encode_contents = msgspec.msgpack.Encoder().encode
 decode_contents = msgspec.msgpack.Decoder(Contents).decode
 
 
-def item_files(config: Config, name: str) -> tuple[Path, ...]:
+def shared_item_files(config: Config, name: str) -> tuple[Path, ...]:
     """Return the files of a shared item, in the order in which they are written. An item that only a later release
     knows has none."""
     return tuple(config.host_file(one.name) for one in HOST_FILES if one.shared_as == name)
 
 
-def read_item(config: Config, name: str) -> bytes:
+def read_shared_item(config: Config, name: str) -> bytes:
     """Return this host's current content of a shared item, which is a setting or a group of files. Raises OSError."""
     if name.startswith(SETTING_PREFIX):
         return msgspec.json.encode(setting_value(config, name.removeprefix(SETTING_PREFIX)))
-    return encode_contents([file.read_bytes() if file.exists() else None for file in item_files(config, name)])
+    return encode_contents([file.read_bytes() if file.exists() else None for file in shared_item_files(config, name)])
 
 
 def item_has_content(config: Config, name: str, content: bytes) -> bool:
@@ -58,19 +58,21 @@ def item_has_content(config: Config, name: str, content: bytes) -> bool:
         wanted = change_settings(config, {key: msgspec.json.decode(content)}, write=False)
         return bool(setting_value(wanted, key) == setting_value(config, key))
     if name == CERTIFICATE:  # copies may differ, because each host renews its own certificate
-        (*own, mine), (*shared, theirs) = decode_contents(read_item(config, name)), decode_contents(content)
-        return own == shared and (mine == theirs or is_renewal_of(config.path(config.identity.tls), theirs or b""))
-    return not item_files(config, name) or read_item(config, name) == content
+        (*own, mine), (*shared, theirs) = decode_contents(read_shared_item(config, name)), decode_contents(content)
+        return own == shared and (
+            mine == theirs or is_installed_certificate_renewal(config.path(config.identity.tls), theirs or b"")
+        )
+    return not shared_item_files(config, name) or read_shared_item(config, name) == content
 
 
-def write_items(config: Config, items: Mapping[str, bytes]) -> None:
+def write_shared_items(config: Config, items: Mapping[str, bytes]) -> None:
     """Write the contents of shared items to this host's files and settings.
 
     Raises OSError, Refused (BadConfig) and Unavailable (ConfigInUse).
     """
     for name, content in items.items():
-        if item_files(config, name):
-            _write_files(config, name, decode_contents(content))
+        if shared_item_files(config, name):
+            _write_item_files(config, name, decode_contents(content))
         elif name.startswith(ADDRESS_PREFIX):
             _apply_address_change(config, msgspec.json.decode(content, type=AddressChange))
     values = {
@@ -83,7 +85,7 @@ def write_items(config: Config, items: Mapping[str, bytes]) -> None:
     if CERTIFICATE in items:  # renew the certificate if due: it may have been shared long ago, or by an earlier release
         renew_certificate_if_due(config.path(config.identity.tls))
     if CERTIFICATE_USE in items:
-        item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
+        shared_item_files(config, CERTIFICATE)[-1].stat()  # raises if the certificate could not be written
         mark_processes_outdated(config, use_public_certificate(config))
 
 
@@ -96,8 +98,8 @@ def _apply_address_change(config: Config, change: AddressChange) -> None:
             mark_processes_outdated(config, after)
 
 
-def _write_files(config: Config, name: str, contents: Contents) -> None:
-    for file, content in zip(item_files(config, name), contents, strict=True):
+def _write_item_files(config: Config, name: str, contents: Contents) -> None:
+    for file, content in zip(shared_item_files(config, name), contents, strict=True):
         if content is None:
             file.unlink(missing_ok=True)
         elif not file.exists() or file.read_bytes() != content:

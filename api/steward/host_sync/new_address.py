@@ -11,7 +11,7 @@ import trio
 from msgspec.structs import replace
 
 from api.core.data.space import disks_in_use
-from api.steward.host_sync.items import ADDRESS_PREFIX, SETTING_PREFIX, read_item
+from api.steward.host_sync.items import ADDRESS_PREFIX, SETTING_PREFIX, read_shared_item
 from api.steward.host_sync.registration import change_registry, read_sync_state
 from api.steward.host_sync.sharing import apply_shared_items, decrypt_shared_items, own_decryption_key, share_items
 from cluster.config import Config
@@ -21,7 +21,7 @@ from cluster.local import public
 from cluster.local.address import local_node_address, url_with_new_address
 from cluster.local.hosts import AddressChange, local_nodes_only
 from cluster.node_keys.host_keys import collect_host_keys, reload_config
-from cluster.node_keys.registry import with_host_address
+from cluster.node_keys.registry import registry_with_host_address
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk, RenameZone
@@ -37,16 +37,18 @@ async def publish_address_change(config: Config, meta: Metadata, change: Address
 
     Raises TrilithError and OSError.
     """
-    await _publish_disks(config, meta, change)
+    await _publish_disk_addresses(config, meta, change)
     keys = (await trio.to_thread.run_sync(collect_host_keys, config)).keys
-    await change_registry(config, meta, lambda before: with_host_address(before, keys, change.former, change.address))
+    await change_registry(
+        config, meta, lambda before: registry_with_host_address(before, keys, change.former, change.address)
+    )
     here = await trio.to_thread.run_sync(local_nodes_only, config)
     # A host without an API process or steward does not use the shared files.
     if change.leaving and (here.api or here.steward):
         await _share_address_change(config, meta, change)
 
 
-async def _publish_disks(config: Config, meta: Metadata, change: AddressChange) -> None:
+async def _publish_disk_addresses(config: Config, meta: Metadata, change: AddressChange) -> None:
     """Store the new addresses of this host's disks, and rename their zone. Raises TrilithError."""
     calls = MetaCalls(meta, config.timings)
     for zone in _zones_of_host(disks_in_use((await calls.read(GetSpace())).space), change):
@@ -78,7 +80,7 @@ async def _share_address_change(config: Config, meta: Metadata, change: AddressC
         items = {ADDRESS_PREFIX + min(change.nodes): msgspec.json.encode(replace(change, leaving=(), peers=()))}
         if public.has_own_client_facing_ca(folder := config.path(config.identity.tls)):
             public.add_certificate_names(folder, [change.address])
-            items[CERTIFICATE] = read_item(config, CERTIFICATE)
+            items[CERTIFICATE] = read_shared_item(config, CERTIFICATE)
         if (
             urlsplit(url := url_with_new_address(reload_config(config).s3.public_url, change)).hostname
             == change.address

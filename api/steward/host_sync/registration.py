@@ -10,14 +10,14 @@ from msgspec.structs import replace
 
 from cluster.config import CHUNK_DAEMON, Config
 from cluster.errors import Refused
-from cluster.identity import choose_operator_node, uses_tcp
-from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_in, read_node_key
+from cluster.identity import any_node_uses_tcp, choose_node_identity_to_borrow
+from cluster.node_keys.peer_check import PeerCheck, encode_registry, peer_check_for_tls_folder, read_node_key
 from cluster.node_keys.registry import (
     Registry,
     RegistrySigner,
     key_from_certificate,
-    with_hosts_revoked,
-    with_keys_added,
+    registry_with_hosts_revoked,
+    registry_with_keys_added,
 )
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
@@ -44,7 +44,7 @@ class SyncState:
 
 
 def own_peer_check(config: Config) -> PeerCheck:
-    return peer_check_in(config.path(config.identity.tls), config.cluster_id)
+    return peer_check_for_tls_folder(config.path(config.identity.tls), config.cluster_id)
 
 
 def own_registry_signer(config: Config) -> RegistrySigner:
@@ -53,7 +53,7 @@ def own_registry_signer(config: Config) -> RegistrySigner:
     folder = config.path(config.identity.tls)
     keys = [entry.key for entry in own_peer_check(config).current_registry().active if entry.key.role != CHUNK_DAEMON]
     name = next((key.name for key in keys if key == read_node_key(folder, key.name)), None)
-    file = folder / f"{name or choose_operator_node(config)}.key"
+    file = folder / f"{name or choose_node_identity_to_borrow(config)}.key"
     try:
         return RegistrySigner(file.read_bytes())
     except OSError as error:
@@ -66,7 +66,7 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     Returns `last` itself if nothing has changed since, and None if the cluster has no registry, because it is below
     feature level 3 or uses only Unix sockets. Raises Unavailable.
     """
-    if not uses_tcp(config):
+    if not any_node_uses_tcp(config):
         return None
     check = own_peer_check(config)
     known = check.current_registry()
@@ -121,7 +121,7 @@ async def register_keys(config: Config, meta: Metadata, host: str, certificates:
     def add(registry: Registry) -> Registry:
         if any(registry.is_revoked(key) for key in keys):
             raise Refused("LockedOut", f"these keys of {host} were revoked; join again with an empty folder")
-        return with_keys_added(registry, host, keys, own_registry_signer(config))
+        return registry_with_keys_added(registry, host, keys, own_registry_signer(config))
 
     return encode_registry(await change_registry(config, meta, add) or Registry(config.cluster_id))
 
@@ -131,7 +131,9 @@ async def revoke_host_keys(
 ) -> bool:
     """Revoke all keys of the host that has these addresses and chunk daemons. Return whether that locks the host out,
     which requires an enforced registry. Raises TrilithError."""
-    registry = await change_registry(config, meta, lambda before: with_hosts_revoked(before, addresses, chunkds))
+    registry = await change_registry(
+        config, meta, lambda before: registry_with_hosts_revoked(before, addresses, chunkds)
+    )
     return registry is not None and registry.enforced
 
 

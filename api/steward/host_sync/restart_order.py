@@ -70,5 +70,5 @@ def _may_restart(name: str, others: Mapping[str, Phase], expected: Collection[st
 
 def _apis_on_live_hosts(nodes: Nodes) -> set[str]:
     """Return the names of the API processes on the hosts that have a responding disk."""
-    statuses = (nodes.last_status(node) for node in nodes.responding())
+    statuses = (nodes.last_status(node) for node in nodes.responding_daemons())
     return {name for status in statuses if status is not None for name in status.pollers.apis}

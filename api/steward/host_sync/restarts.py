@@ -14,7 +14,7 @@ import trio
 
 from api.runtime.workers.states import WorkerStates
 from cluster.config import Config
-from cluster.idle import sleep_until_poll
+from cluster.idle import sleep_until_next_poll
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.process import read_pid
 
@@ -43,12 +43,12 @@ def needs_restart(config: Config) -> bool:
     return _modified_at(run / _LIMITS_MARKER) > _modified_at(run / PID_FILE)
 
 
-def is_outdated(config: Config) -> bool:
+def has_outdated_settings(config: Config) -> bool:
     """Return whether the settings have changed since this process started."""
     return _STARTED < _modified_at(Path(config.base, RUN_NAME, _SETTINGS_MARKER)) <= time.time()
 
 
-async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
+async def wait_until_settings_change(config: Config, report: WorkerStates) -> None:
     """Wait until this process should exit in order to be restarted with new settings. Without a supervisor, this never
     returns.
 
@@ -56,9 +56,9 @@ async def wait_until_outdated(config: Config, report: WorkerStates) -> None:
     """
     run = Path(config.base, RUN_NAME)
     while True:
-        await sleep_until_poll(_CHECK_S, ticks=2)
+        await sleep_until_next_poll(_CHECK_S, ticks=2)
         now = trio.current_time()
-        if not is_outdated(config):
+        if not has_outdated_settings(config):
             report.settings_checked_at = now
         elif read_pid(run / PID_FILE) == os.getppid():
             return

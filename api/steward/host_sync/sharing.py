@@ -24,10 +24,10 @@ from api.steward.host_sync.envelope import KEY_FILE, Recipient, seal_shared_file
 from api.steward.host_sync.items import (
     SETTING_PREFIX,
     back_up_cluster_key,
-    item_files,
     item_has_content,
-    read_item,
-    write_items,
+    read_shared_item,
+    shared_item_files,
+    write_shared_items,
 )
 from api.steward.host_sync.registration import COMMIT_ATTEMPTS, SyncState, read_sync_state
 from api.steward.host_sync.restarts import needs_restart
@@ -130,27 +130,27 @@ async def share_items(
     )
 
 
-def apply_locally_and_defer(config: Config, changes: Mapping[str, bytes]) -> None:
+def apply_locally_and_share_later(config: Config, changes: Mapping[str, bytes]) -> None:
     """Change shared settings or files on this host only, and record the changes to be sent to the other hosts later
-    (see `deferred_changes`).
+    (see `unshared_local_changes`).
 
-    Blocks; call it in a thread. Raises the errors of `write_items`.
+    Blocks; call it in a thread. Raises the errors of `write_shared_items`.
     """
     with _lock_shared_files(config):
-        write_items(config, changes)
-        record = _read_applied(config)
-        record.deferred.update({name: b"" if item_files(config, name) else changes[name] for name in changes})
-        _write_applied(config, record)
+        write_shared_items(config, changes)
+        record = _read_applied_versions(config)
+        record.deferred.update({name: b"" if shared_item_files(config, name) else changes[name] for name in changes})
+        _write_applied_versions(config, record)
 
 
-def deferred_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
+def unshared_local_changes(config: Config, files: SharedFiles) -> dict[str, bytes]:
     """Return the local changes that are still to be shared, except for items that have a newer version in the log.
 
     Blocks; call it in a thread. Raises OSError.
     """
-    record = _read_applied(config)
+    record = _read_applied_versions(config)
     return {
-        name: read_item(config, name) if item_files(config, name) else content
+        name: read_shared_item(config, name) if shared_item_files(config, name) else content
         for name, content in record.deferred.items()
         if files.versions.get(name, 0) <= record.versions.get(name, 0)
     }
@@ -162,7 +162,7 @@ def items_from_fork(config: Config, files: SharedFiles, items: Mapping[str, byte
 
     Blocks; call it in a thread. Raises OSError.
     """
-    record = _read_applied(config)
+    record = _read_applied_versions(config)
     return [
         name
         for name, version in record.versions.items()
@@ -178,12 +178,12 @@ def forget_applied_versions(config: Config, names: Collection[str]) -> None:
     Blocks; call it in a thread. Raises OSError.
     """
     with _lock_shared_files(config):
-        record = _read_applied(config)
-        if CLUSTER_KEY in names and (file := item_files(config, CLUSTER_KEY)[0]).exists():
+        record = _read_applied_versions(config)
+        if CLUSTER_KEY in names and (file := shared_item_files(config, CLUSTER_KEY)[0]).exists():
             back_up_cluster_key(file)
         for name in names:
             record.versions.pop(name, None)
-        _write_applied(config, record)
+        _write_applied_versions(config, record)
 
 
 def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient) -> HostState:
@@ -194,26 +194,26 @@ def apply_shared_items(config: Config, files: SharedFiles, recipient: Recipient)
     """
     items, problems = recipient.open(files) or {}, []
     with _lock_shared_files(config):
-        record = _read_applied(config)
+        record = _read_applied_versions(config)
         applied = record.versions
         new = [name for name in items if files.versions[name] > applied.get(name, 0)]
-        if CA_KEY in items and CA_KEY not in new and not item_files(config, CA_KEY)[0].exists():
+        if CA_KEY in items and CA_KEY not in new and not shared_item_files(config, CA_KEY)[0].exists():
             new.append(CA_KEY)
         # Apply all new settings in one step, since they may only be valid together.
         settings = [name for name in new if name.startswith(SETTING_PREFIX)]
         for names in filter(None, [*([name] for name in new if name not in settings), settings]):
             try:
-                write_items(reload_config(config), {name: items[name] for name in names})
+                write_shared_items(reload_config(config), {name: items[name] for name in names})
             except (OSError, TrilithError) as error:
                 problems.append(f"{', '.join(names)}: {error}")
             else:
                 for name in names:
                     applied[name], record.digests[name] = files.versions[name], _digest(items[name])
                     record.deferred.pop(name, None)
-                _write_applied(config, record)
+                _write_applied_versions(config, record)
         config = reload_config(config) if new else config
         up_to_date = [name for name in items if applied.get(name) == files.versions[name]]
-        differing = tuple(sorted(name for name in up_to_date if not _has_content(config, name, items[name])))
+        differing = tuple(sorted(name for name in up_to_date if not _local_item_has_content(config, name, items[name])))
     return HostState(recipient.public, applied, differing, "; ".join(problems)[:1000], needs_restart(config))
 
 
@@ -242,7 +242,7 @@ def hosts_not_up_to_date(synced: SyncState, versions: Mapping[str, int]) -> list
     )
 
 
-def _has_content(config: Config, name: str, content: bytes) -> bool:
+def _local_item_has_content(config: Config, name: str, content: bytes) -> bool:
     try:
         return item_has_content(config, name, content)
     except (OSError, Refused):
@@ -253,7 +253,7 @@ def _digest(content: bytes) -> str:
     return blake3(content).hexdigest()
 
 
-def _read_applied(config: Config) -> _AppliedItems:
+def _read_applied_versions(config: Config) -> _AppliedItems:
     with suppress(FileNotFoundError, *UNDECODABLE):
         found = msgspec.json.decode(Path(config.base, APPLIED_FILE).read_bytes(), type=_AppliedItems)
         if found.cluster_id == config.cluster_id:
@@ -261,6 +261,6 @@ def _read_applied(config: Config) -> _AppliedItems:
     return _AppliedItems(config.cluster_id)
 
 
-def _write_applied(config: Config, record: _AppliedItems) -> None:
+def _write_applied_versions(config: Config, record: _AppliedItems) -> None:
     # Readable only by the owner, because a setting may be a password.
     write_file(Path(config.base, APPLIED_FILE), msgspec.json.encode(record), 0o600)

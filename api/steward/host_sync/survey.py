@@ -17,7 +17,7 @@ from cluster.config import CHUNK_DAEMON, MEMBER, Config, parse_address
 from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.node_keys.host_keys import HostKeys, decode_host_keys
-from cluster.node_keys.registry import Registry, RegistrySigner, with_keys_added
+from cluster.node_keys.registry import Registry, RegistrySigner, registry_with_keys_added
 from cluster.rpc.client import Channel
 from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import MetaClient
@@ -78,7 +78,7 @@ def registry_with_reported_keys(
         keys = [
             key for key in report.keys if key.name == name or (key.name not in asked and key.role not in SERVER_ROLES)
         ]
-        registry = with_keys_added(registry, report.address, keys, sponsor)
+        registry = registry_with_keys_added(registry, report.address, keys, sponsor)
         needed |= {*report.clients}
     known = {entry.key.name for entry in registry.entries}
     return replace(registry, enforced=reports.keys() == asked and needed <= known)

@@ -40,7 +40,7 @@ async def decode_fragments(
     content = await read_stripe(stripe, disks, timings, silent, background=True, on_corrupt=corrupt.append)
     for disk, fragment_id in dict.fromkeys(corrupt):
         with suppress(TrilithError):
-            await disk.report_corrupt(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
+            await disk.report_corrupt_replica(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
     if content is None:
         return {}
     fragments = encode_fragments(stripe.chunk, content, indexes)
@@ -75,7 +75,7 @@ async def read_stripe(
     """
     shape = _stripe_shape(stripe.chunk)
     k, content = shape.scheme.k, bytearray(shape.length)
-    payloads = shape.data_payloads(memoryview(content))
+    payloads = shape.split_into_data_payloads(memoryview(content))
     # For each block, the fragments in which its bytes are known. A data fragment that ends early is known to be padded
     # with zeros.
     known = [

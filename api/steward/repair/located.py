@@ -33,7 +33,7 @@ class LocatedFile:
         """Whether too few disks have confirmed that they store the file."""
         return len(self.confirmed) < self.file.copies
 
-    def unlisted_disks(self, found: FileIdsByDisk) -> set[bytes]:
+    def disks_missing_from_metadata(self, found: FileIdsByDisk) -> set[bytes]:
         """Return the disks that have the file although its metadata row does not list them."""
         return {disk_id for disk_id, ids in found.items() if self.file.chunk_id in ids} - self.there
 

@@ -38,7 +38,7 @@ _REFERENCES = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class _Search:
+class _LastLostObjectSearch:
     """The last search for lost objects: it looked for `chunks`, began at `revision`, and found `references` references
     to lost chunks."""
 
@@ -71,7 +71,7 @@ class LostObjectSearch:
         self._lost: set[ChunkKey] = set()
         self._lost_in_last_scan = 0
         self._has_unlisted = False  # the replica scan found more lost chunks than it could list
-        self._last = _Search()
+        self._last = _LastLostObjectSearch()
         nodes.workers.lost = None
 
     def record_replica_scan(self, found: ScanTally) -> None:
@@ -90,7 +90,7 @@ class LostObjectSearch:
         """Update the list of lost objects in the status, if that is due. Raises the errors of the metadata client."""
         await self._update_lost_chunks()
         if not self._lost and not self._has_unlisted:
-            self._nodes.workers.lost, self._last = None, _Search()
+            self._nodes.workers.lost, self._last = None, _LastLostObjectSearch()
             return
         began, last = trio.current_time(), self._last
         revision = (await self._nodes.space.read(since=began)).revision
@@ -102,25 +102,27 @@ class LostObjectSearch:
         if references < (max(self._lost_in_last_scan, len(self._lost)) if last.references is None else last.references):
             await self._release_deleted_references()
             self._request_replica_scan()
-        self._last = _Search(chunks, revision, references, rests_until)
+        self._last = _LastLostObjectSearch(chunks, revision, references, rests_until)
 
     async def _update_lost_chunks(self) -> None:
         new = self._new.copy()
-        lost = await self._filter_lost(new, salvage=True) | await self._filter_lost(self._lost - new, salvage=False)
+        lost = await self._filter_lost_chunks(new, salvage=True) | await self._filter_lost_chunks(
+            self._lost - new, salvage=False
+        )
         if not lost >= self._lost or (not self._has_unlisted and len(lost) < self._lost_in_last_scan):
             self._lost_in_last_scan = 0
             self._request_replica_scan()
         self._new -= new
         self._lost = lost
 
-    async def _filter_lost(self, chunks: Iterable[ChunkKey], *, salvage: bool) -> set[ChunkKey]:
+    async def _filter_lost_chunks(self, chunks: Iterable[ChunkKey], *, salvage: bool) -> set[ChunkKey]:
         """Return those of `chunks` that are referenced and lost. With `salvage`, first try to recover them."""
         lost: set[ChunkKey] = set()
         for scheme, chunk_ids in batches_by_scheme(sorted(chunks, key=lambda row_key: row_key[1])):
             async with throttled():
                 located = await self._replicas.locate(await read_chunk_rows(self._meta, scheme, chunk_ids))
                 if salvage:
-                    await self._replicas.salvage(located)
+                    await self._replicas.salvage_lost_chunks(located)
             lost.update(one.chunk.row_id for one in located if one.expected_redundancy().state == "lost")
         return lost
 
@@ -133,7 +135,7 @@ class LostObjectSearch:
             self._nodes.workers.lost = found
         async for page in self._meta.pages(ListReferences(), throttled):
             row_keys = [{(one.scheme, chunk_id) for chunk_id in one.chunk_ids} for one in page.references]
-            lost = await self._filter_lost(set().union(*row_keys), salvage=True) if chunks is None else chunks
+            lost = await self._filter_lost_chunks(set().union(*row_keys), salvage=True) if chunks is None else chunks
             for one, hits in zip(page.references, (len(some & lost) for some in row_keys), strict=True):
                 references += hits
                 if hits and last != (version := (one.bucket, one.key, one.revision, one.upload_id)):

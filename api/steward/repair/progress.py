@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from api.core.data.layout import HardwareLayout
 from api.core.data.nodes import Nodes
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import ReplicaManager
 from api.steward.repair.scan_totals import sum_scan_counts
@@ -95,7 +95,7 @@ class RepairProgressTracker:
         """Add replicas or fragments that were created outside a scan to the progress."""
         self._add_created_files(len(sizes), sum(sizes))
         if self.now.step in ("restoring", "moving"):
-            await self._save_if_due()
+            await self._save_progress_if_due()
 
     async def check_disks_unchanged(self, disks: DiskSet) -> None:
         """Check that the disks in use still match `disks`. Raises Refused (DisksChanged) otherwise."""
@@ -112,7 +112,7 @@ class RepairProgressTracker:
         step = self.now.step if scan.disks else scan.step
         self.change(disks=disks.identity, step=step, cursor=cursor, checked=0, scan=scan if scan.number else None)
         self._recorded_tally = ScanTally()
-        if self._on_shared and not cursor and (scan.number or await self._is_worth_sharing(scan, disks)):
+        if self._on_shared and not cursor and (scan.number or await self._is_scan_worth_dividing(scan, disks)):
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._recorded_tally = (await self._read_shared_scan_progress(number))[0]
             await self.save(scan=replace(scan, number=number))
@@ -123,7 +123,7 @@ class RepairProgressTracker:
                 return await self._wait_for_shared_scan(number, disks)
         elif scan.step != "counting":
             await self.save()
-        return await self._scan_alone(scan, disks, SliceScan(None, 0, cursor))
+        return await self._scan_without_other_stewards(scan, disks, SliceScan(None, 0, cursor))
 
     async def scan_disks(self, scan: RepairScan, disks: DiskSet, last: RepairProgress) -> ScanTally:
         """Run a replica scan of only some disks, and return the counts of what it found. The progress of the finished
@@ -136,14 +136,14 @@ class RepairProgressTracker:
             self._is_scanning_disks = False
         return found
 
-    async def _is_worth_sharing(self, scan: RepairScan, disks: DiskSet) -> bool:
+    async def _is_scan_worth_dividing(self, scan: RepairScan, disks: DiskSet) -> bool:
         """Return whether a scan is worth sharing among the stewards, because it has several pages or much data to
         decode."""
         page = await self._meta.read(first_page_query(scan, disks))
         coded_bytes = sum(chunk.size for chunk in page.chunks if chunk.fragments)
         return page.cursor is not None or (scan.step == "restoring" and coded_bytes > CHUNK_BYTES)
 
-    async def _scan_alone(self, scan: RepairScan, disks: DiskSet, part: SliceScan) -> ScanTally:
+    async def _scan_without_other_stewards(self, scan: RepairScan, disks: DiskSet, part: SliceScan) -> ScanTally:
         async def checkpoint() -> None:
             self._update_from_scan_counts(part.tally)
             await self.check_disks_unchanged(disks)
@@ -151,7 +151,7 @@ class RepairProgressTracker:
             if scan.chunks == "all" and scan.spare_max is None:
                 self.change(cursor=part.cursor or b"")
             if part.tally.chunks:
-                await self._save_if_due()
+                await self._save_progress_if_due()
 
         layout = HardwareLayout.from_registered_disks(await self._nodes.space.read(), self._nodes)
         await Scanner(self._meta, self._replicas, scan, disks, layout, Share(self.epoch), checkpoint).run([part])
@@ -163,16 +163,16 @@ class RepairProgressTracker:
         polls = 0
         while True:
             polls += 1
-            await trio.sleep(_POLL_BACKOFF.delay_after(polls))
+            await trio.sleep(_POLL_BACKOFF.delay_after_failures(polls))
             tally, has_ended = await self._read_shared_scan_progress(number)
             if tally != self._recorded_tally:
-                record_progress()
+                record_step_progress()
             self._update_from_scan_counts(tally)
             await self.check_disks_unchanged(disks)
             if has_ended or (self._is_scanning_disks and (tally.missing or tally.unanswered)):
                 self.change(scan=None)
                 return tally
-            await self._save_if_due()
+            await self._save_progress_if_due()
 
     async def _read_shared_scan_progress(self, number: int) -> tuple[ScanTally, bool]:
         """Return the combined counts of a scan that is divided among the stewards, and whether all its slices (ranges
@@ -199,6 +199,6 @@ class RepairProgressTracker:
             left_bytes=max(0, now.left_bytes - size) if files < now.left else 0,
         )
 
-    async def _save_if_due(self) -> None:
+    async def _save_progress_if_due(self) -> None:
         if trio.current_time() >= self._saved_at + SAVE_INTERVAL_S:
             await self.save()

@@ -39,12 +39,12 @@ class QuarantinedReplicas:
         replicas = {disk_id: {replica.chunk_id for replica in status.bad} for disk_id, status in statuses.items()}
         return cls(replicas, all(status.bad_count <= len(status.bad) for status in statuses.values()))
 
-    def may_have(self, chunk: ListedChunk) -> bool:
+    def may_include_chunk(self, chunk: ListedChunk) -> bool:
         """Return whether some disk may have a quarantined replica or fragment of the chunk."""
         return not self.complete or any(file.chunk_id in ids for ids in self.replicas.values() for file in chunk.files)
 
 
-async def find_quarantined(
+async def find_quarantined_replicas(
     disks: Iterable[ChunkClient], timings: Timings, on_silent: Callable[[bytes], object]
 ) -> QuarantinedReplicas:
     """Query the daemons for their quarantined replicas. `on_silent` is called with the disk id of each daemon that does

@@ -41,7 +41,7 @@ from api.core.data.chunk_sample import read_chunk_sample
 from api.core.data.nodes import Nodes
 from api.runtime.workers.scan_period import routine_scan_pause_s
 from api.runtime.workers.throttle import SharedBandwidthLimiter
-from api.runtime.workers.worker import Worker, record_error, record_postponed
+from api.runtime.workers.worker import Worker, record_error, record_postponed_retry
 from api.steward.repair import scanner
 from api.steward.repair.located import LocatedChunk
 from api.steward.repair.lost_objects import LostObjectSearch
@@ -131,15 +131,15 @@ class Reconciler:
         self._is_shared = is_shared
         self._scan_shared = trio.Event()
         self._tried: dict[bytes, float] = {}
-        self._progress = self._new_progress(0)
-        self._lost = LostObjectSearch(self._meta, nodes, self._replicas, 0, self.check_soon)
+        self._progress = self._new_progress_tracker(0)
+        self._lost = LostObjectSearch(self._meta, nodes, self._replicas, 0, self.schedule_check_of_all_chunks)
         self._unanswered: tuple[str, ...] = ()
         self._scan_start_revision = 0  # the revision at which the last replica scan began
         self._check_soon = False
         self._triggers = ReplicaScanTriggers()
         self._reporting = trio.Lock()
 
-    def check_soon(self) -> None:
+    def schedule_check_of_all_chunks(self) -> None:
         """Schedule a check of all chunks, because some require a different number of replicas or are lost."""
         self._check_soon = True
 
@@ -147,11 +147,11 @@ class Reconciler:
         self._triggers = ReplicaScanTriggers()
         # Discard the progress of a repair that was interrupted under an earlier lease. Storing it would use the old
         # epoch, and the metadata's refusal would end the new lease.
-        self._progress = self._new_progress(epoch)
-        self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.check_soon)
+        self._progress = self._new_progress_tracker(epoch)
+        self._lost = LostObjectSearch(self._meta, self._nodes, self._replicas, epoch, self.schedule_check_of_all_chunks)
         return [
             Worker("watch_disks", self._record_daemon_states, POLL_S),
-            Worker("repair_all", partial(self._repair_if_due, epoch, _RepairAttempt()), POLL_S),
+            Worker("repair_all", partial(self._repair_all_chunks_if_due, epoch, _RepairAttempt()), POLL_S),
             Worker("repair_short", self._restore_under_replicated, POLL_S),
             Worker("repair_reported", self._repair_corrupt_or_missing_replicas, POLL_S),
             Worker("lost_objects", self._find_lost_objects, POLL_S),
@@ -176,7 +176,7 @@ class Reconciler:
 
         return Worker("repair_slices", step, POLL_S)
 
-    def _new_progress(self, epoch: int) -> RepairProgressTracker:
+    def _new_progress_tracker(self, epoch: int) -> RepairProgressTracker:
         return RepairProgressTracker(
             self._meta, self._nodes, self._replicas, epoch, self._wake_share_worker if self._is_shared else None
         )
@@ -191,16 +191,16 @@ class Reconciler:
     async def _restore_under_replicated(self) -> float:
         await confirm_replica_scan(self._nodes, self._timings, self._triggers)
         more = await restore_under_replicated(
-            self._nodes, self._timings, self._restore_chunks_by_id, self._record_unrepaired
+            self._nodes, self._timings, self._restore_chunks_by_id, self._record_unrepaired_chunks
         )
         return 0.0 if more else POLL_S
 
-    async def _record_unrepaired(self, under_replicated: int) -> None:
+    async def _record_unrepaired_chunks(self, under_replicated: int) -> None:
         """Record in the metadata that reported chunks remain under-replicated. Their reports are about to be dropped,
         and the next replica scan may take hours."""
         async with self._reporting:
             is_known = (await self._read_space()).under_replicated is not None
-            self._triggers.record_unrepaired(under_replicated, known_under_replicated=is_known)
+            self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=is_known)
             if under_replicated and not is_known:
                 # The command uses revision 0, so that it does not invalidate a running replica scan.
                 with suppress_refused("LevelTooLow", "DisksChanged"):
@@ -214,7 +214,7 @@ class Reconciler:
         await self._lost.step()
         return POLL_S
 
-    async def _repair_if_due(self, epoch: int, tried: _RepairAttempt) -> float:
+    async def _repair_all_chunks_if_due(self, epoch: int, tried: _RepairAttempt) -> float:
         """Check and repair all chunks if that is due. The pause between attempts doubles while they make no
         progress."""
         space = await self._nodes.space.read()
@@ -232,7 +232,7 @@ class Reconciler:
         if is_done:
             due = self._meta.client.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
-            pause_s = Backoff(RETRY_PAUSE_S, max(longest_s, RETRY_PAUSE_S)).delay_after(
+            pause_s = Backoff(RETRY_PAUSE_S, max(longest_s, RETRY_PAUSE_S)).delay_after_failures(
                 tried.attempts_without_progress + 1
             )
             due = (
@@ -253,7 +253,7 @@ class Reconciler:
                 tried.attempts_without_progress = 0
             tried.at, tried.has_failed = trio.current_time(), bool(self._unanswered)
         elif tried.has_failed and not is_done:
-            record_postponed()
+            record_postponed_retry()
         return POLL_S
 
     # ---- disks that have returned
@@ -284,8 +284,8 @@ class Reconciler:
             found = await self._progress.scan_disks(stored or RepairScan("counting", disks=disk_ids), disks, last)
             self._triggers.record_scan_duration(trio.current_time(), trio.current_time() - began, found.chunks)
             _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
-            if found.missing or self._unresponsive_during_scan(found, running):
-                self.check_soon()
+            if found.missing or self._daemons_that_missed_scan(found, running):
+                self.schedule_check_of_all_chunks()
             # If some disks did not respond, the scan stopped early. Only those disks count as done, so the others are
             # scanned again.
             self._triggers.finish_disk_scan(found.unanswered or disk_ids)
@@ -337,7 +337,7 @@ class Reconciler:
     async def _repair_while_improving(self, space: SpaceInfo) -> bool:
         """Scan and repair all chunks repeatedly, as long as each round leaves less to do than the previous round."""
         disks, progress = self._replicas.current_disks(space), self._progress
-        await self._replicas.await_daemons(disks)
+        await self._replicas.wait_for_daemons_to_respond(disks)
         last = space.repair or progress.now
         scan, is_same = last.scan, last.disks == disks.identity
         if scan is None and last.cursor and last.step in ("restoring", "moving"):
@@ -354,25 +354,25 @@ class Reconciler:
         else:
             if scan is not None and scan.chunks == "short":
                 is_urgent = scan.after_second_failure or disks.failed_disk_count > scan.failures
-                await self._run_search(replace(scan, after_second_failure=is_urgent), disks)
+                await self._run_repair_search(replace(scan, after_second_failure=is_urgent), disks)
             elif scan is not None:
                 await progress.scan(scan, disks, last.cursor)
             await self._search_for_chunks_to_repair(space, disks)
             found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
         has_helped = (scan is not None and scan.step != "counting") or progress.now.made > made
-        if not found.remaining_work:
+        if not found.remaining_repair_work:
             return has_helped or not (found.lost or self._unanswered)
-        first, before = found.remaining_work, math.inf
-        while 0 < found.remaining_work < before:
-            before, places_all = found.remaining_work, places_all or found.moving > 0
+        first, before = found.remaining_repair_work, math.inf
+        while 0 < found.remaining_repair_work < before:
+            before, places_all = found.remaining_repair_work, places_all or found.moving > 0
             await self._restore_chunks_found_by_scan(found, disks)
-            if await self._maybe_finish_early(found, disks):
+            if await self._maybe_finish_repair_early(found, disks):
                 return True
             # Skip moving replicas at feature level 1, where the metadata cannot drop surplus replicas.
             if progress.is_stored:
                 await progress.scan(RepairScan("moving", places_all=places_all), disks)
             found = await self._run_replica_scan(RepairScan("counting", places_all=places_all), disks)
-        return has_helped or found.remaining_work < first
+        return has_helped or found.remaining_repair_work < first
 
     def _reset_progress(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
         """Reset the progress at the start of a repair attempt.
@@ -403,12 +403,12 @@ class Reconciler:
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
         while sample := await self._sample_chunks_needing_work(search, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
-            await self._run_search(replace(search, after_second_failure=is_repeated or len(failed) > 1), disks)
+            await self._run_repair_search(replace(search, after_second_failure=is_repeated or len(failed) > 1), disks)
             if not 0 < (made := self._progress.now.made - before) <= made_max:
                 break
             made_max = made / 2
         if disks.draining and await self._sample_chunks_needing_work(RepairScan("moving", "draining"), disks, 0):
-            await self._run_search(RepairScan("moving", "draining"), disks)
+            await self._run_repair_search(RepairScan("moving", "draining"), disks)
 
     async def _sample_chunks_needing_work(self, scan: RepairScan, disks: DiskSet, ignored: int) -> list[ListedChunk]:
         """Return a sample of the chunks that a repair scan would work on, or an empty list if that scan would create at
@@ -420,28 +420,28 @@ class Reconciler:
         query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
         page = await self._meta.read(query)
         sample = [(chunk, 1.0) for chunk in page.chunks]
-        estimate = self._estimate_backlog(scan, disks, sample)
+        estimate = self._estimate_repair_backlog(scan, disks, sample)
         if estimate.left <= ignored and page.cursor is not None:
             sample = await read_chunk_sample(self._meta, query)
-            estimate = self._estimate_backlog(scan, disks, sample)
+            estimate = self._estimate_repair_backlog(scan, disks, sample)
         if estimate.left <= ignored:
             return []
         self._progress.now = estimate
         return [chunk for chunk, _ in sample]
 
-    async def _run_search(self, scan: RepairScan, disks: DiskSet) -> None:
+    async def _run_repair_search(self, scan: RepairScan, disks: DiskSet) -> None:
         """Run a scan for chunks that need repair, and concurrently estimate the repair backlog from a sample."""
         query = replace(scanner.first_page_query(scan, disks), limit=SAMPLE_PAGE_MAX)
 
         async def estimate() -> None:
-            self._progress.now = self._estimate_backlog(scan, disks, await read_chunk_sample(self._meta, query))
+            self._progress.now = self._estimate_repair_backlog(scan, disks, await read_chunk_sample(self._meta, query))
 
         async with open_first_error_nursery() as nursery:
             nursery.start_soon(estimate)
             await self._progress.scan(scan, disks)
         self._progress.change(left=0, left_bytes=0)
 
-    def _estimate_backlog(
+    def _estimate_repair_backlog(
         self, scan: RepairScan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]
     ) -> RepairProgress:
         """Return the progress, updated with the backlog of a search as estimated from a sample of metadata rows."""
@@ -484,7 +484,7 @@ class Reconciler:
                     await read_chunk_rows(self._meta, scheme, chunk_ids), disks, progress.record_created_files
                 )
 
-    async def _maybe_finish_early(self, found: ScanTally, disks: DiskSet) -> bool:
+    async def _maybe_finish_repair_early(self, found: ScanTally, disks: DiskSet) -> bool:
         """Finish the repair of a large cluster without additional passes, if the last replica scan listed every chunk
         that needed work and all of them are repaired. Return whether the repair was finished."""
         has_other_work = found.moving or found.surplus or found.lost or found.fragile or disks.draining
@@ -492,11 +492,11 @@ class Reconciler:
             has_other_work
             or self._unanswered
             or found.chunks <= scanner.SAMPLED_MAX
-            or not _lists_all_under_replicated(found)
+            or not _scan_lists_all_under_replicated(found)
         ):
             return False
         now = await self._recheck_under_replicated(found, disks)
-        if now.under_replicated or now.remaining_work or now.unanswered:
+        if now.under_replicated or now.remaining_repair_work or now.unanswered:
             return False
         await self._store_scan_result(now, disks)
         return True
@@ -524,14 +524,14 @@ class Reconciler:
             )
         if not scan.number:
             self._progress.change(count_ms=round(1000 * (trio.current_time() - began)))
-        if found.under_replicated and _lists_all_under_replicated(found):
+        if found.under_replicated and _scan_lists_all_under_replicated(found):
             # Report immediately if chunks are lost or were already known to be under-replicated. Otherwise recheck
             # first, because the missing replicas may still be in flight.
             if found.lost or space.under_replicated is not None:
                 await self._report_under_replicated(found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck_under_replicated(found, disks)
-        self._unanswered = self._unresponsive_during_scan(found, running)
+        self._unanswered = self._daemons_that_missed_scan(found, running)
         for name in self._unanswered:
             record_error(
                 Unavailable("NoResponse", "the replica scan is incomplete, because the chunk daemon did not respond"),
@@ -545,7 +545,7 @@ class Reconciler:
         if found.under_replicated or not self._unanswered:
             await self._report_under_replicated(found)
         await self._progress.save(
-            step="counting" if found.under_replicated or found.remaining_work or self._unanswered else "done",
+            step="counting" if found.under_replicated or found.remaining_repair_work or self._unanswered else "done",
             chunks=found.chunks,
             left=found.missing + found.moving,
             left_bytes=found.missing_bytes + found.moving_bytes,
@@ -556,7 +556,7 @@ class Reconciler:
             unanswered=self._unanswered,
         )
 
-    def _unresponsive_during_scan(self, found: ScanTally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
+    def _daemons_that_missed_scan(self, found: ScanTally, running: Set[tuple[str, bytes, int]]) -> tuple[str, ...]:
         """Return the names of the daemons that did not respond during a replica scan, although they were `running`
         before it and still are.
 
@@ -568,7 +568,7 @@ class Reconciler:
 
     def _running_daemons(self) -> set[tuple[str, bytes, int]]:
         """Return (name, disk id, connection count) for each responding daemon whose disk has not failed."""
-        statuses = ((node, self._nodes.last_status(node)) for node in self._nodes.responding())
+        statuses = ((node, self._nodes.last_status(node)) for node in self._nodes.responding_daemons())
         working = (node for node, status in statuses if status is None or status.state != "failed")
         return {(node.name, node.disk_id, node.connections) for node in working}
 
@@ -591,7 +591,7 @@ class Reconciler:
             # The scan may have read chunks before writers reported them as under-replicated, so also count the reported
             # chunks that remain unrepaired.
             if not under_replicated and (under_replicated := self._triggers.unrepaired_count):
-                self._triggers.record_unrepaired(under_replicated, known_under_replicated=False)
+                self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=False)
             with suppress_refused("LevelTooLow"):
                 counted = RecordUnderReplicated(
                     self._scan_start_revision, under_replicated, found.lost, self._progress.epoch
@@ -604,7 +604,7 @@ class Reconciler:
         return await self._nodes.space.read(since=trio.current_time())
 
 
-def _lists_all_under_replicated(found: ScanTally) -> bool:
+def _scan_lists_all_under_replicated(found: ScanTally) -> bool:
     """Return whether the result of a replica scan lists the ids of all under-replicated chunks that the scan has
     counted."""
     return found.under_replicated == sum(map(len, found.names.values()))

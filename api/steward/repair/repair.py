@@ -28,12 +28,12 @@ from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey
 from api.core.data.coding.fragments import Fragment
 from api.core.data.space import disks_in_use
 from api.runtime.workers.throttle import BandwidthLimiter
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import LocatedChunk, LocatedFile
 from api.steward.repair.rebuild import rebuild_chunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
-from api.steward.repair.stripe_plan import plan_chunk
+from api.steward.repair.stripe_plan import plan_chunk_repair
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import BATCH_BYTES_MAX, BATCH_CHUNKS_MAX
 from cluster.errors import Corrupt, TrilithError
@@ -109,7 +109,7 @@ class DecodeTask:
 
 
 @dataclass(slots=True)
-class _Failures:
+class _RepairFailures:
     """The failures during one repair run, which its other chunks avoid.
 
     Copies skip the failed `targets` and the failed (source, target) `pairs`. Decoding skips the `sources` that did not
@@ -145,7 +145,7 @@ type OnMade = Callable[[Sequence[int]], Awaitable[object]]
 
 
 @dataclass(slots=True)
-class _Copy:
+class _PendingReplicaCopy:
     """One replica to create, with the `sources` that are left to try for its `target`. The copies of one task share the
     iterator of remaining `targets`."""
 
@@ -155,7 +155,7 @@ class _Copy:
     sources: list[bytes] = field(default_factory=list)
     retries: int = OVERLOADED_RETRIES
 
-    def next_route(self, failures: _Failures) -> tuple[bytes, bytes] | None:
+    def next_source_and_target(self, failures: _RepairFailures) -> tuple[bytes, bytes] | None:
         """Return the (source, target) to try next, or None if none is left."""
         while (source := failures.next_source(self.sources, self.target)) is None:
             self.target, self.sources = next(self.targets, b""), self.task.ordered_sources()
@@ -171,7 +171,7 @@ class _RepairRun:
 
     disks: Mapping[bytes, ChunkClient]
     seen: int
-    failures: _Failures = field(default_factory=_Failures)
+    failures: _RepairFailures = field(default_factory=_RepairFailures)
     acks: list[tuple[ListedChunk, Ack]] = field(default_factory=list)
     ended: trio.Event = field(default_factory=trio.Event)
 
@@ -224,7 +224,9 @@ class Repair:
         renewed_files = (
             (one.file, disk_id) for one, _ in unknown for disk_id in sorted(added.get(one.file.row_id, ()))
         )
-        await self._commit_holders([(file, Ack(disk_id, space.revision)) for file, disk_id in renewed_files])
+        await self._commit_new_replica_locations(
+            [(file, Ack(disk_id, space.revision)) for file, disk_id in renewed_files]
+        )
         for one, _ in unknown:
             one.add_disks(added.get(one.file.row_id, ()), made=False)
         return sum(map(len, added.values()))
@@ -243,7 +245,7 @@ class Repair:
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace())).space
         used = replace(DiskSet.of(space.disks, 0, math.inf), absent=absent)
-        plans = [(one, plan_chunk(one, used, by_id.keys(), nearly_full)) for one in under_replicated]
+        plans = [(one, plan_chunk_repair(one, used, by_id.keys(), nearly_full)) for one in under_replicated]
         return await self.execute_plans([(one, plan) for one, plan in plans if plan.lacking], by_id)
 
     async def execute_plans(
@@ -266,7 +268,9 @@ class Repair:
                 tasks.append(DecodeTask(one, decoded))
         return _record_new_files(await self.create_files(tasks, disks, on_made), (one for one, _ in plans))
 
-    async def salvage(self, lost: LocatedChunk, disks: Sequence[ChunkClient], on_made: OnMade | None = None) -> int:
+    async def salvage_lost_chunk(
+        self, lost: LocatedChunk, disks: Sequence[ChunkClient], on_made: OnMade | None = None
+    ) -> int:
         """Recover an otherwise lost chunk from the valid blocks of its corrupt files. Record the new files in `lost`,
         and return their number."""
         if not lost.chunk.fragments:
@@ -291,7 +295,7 @@ class Repair:
         if not tasks:
             return made
         useful = min(max(DECODED_MIN, len(disks) // 2), DECODED_MAX)
-        self._large_stripes.total_tokens = memory_budget.scaled_count(
+        self._large_stripes.total_tokens = memory_budget.count_fitting_in_budget(
             3 * (CHUNK_BYTES + 2 * SMALL_STRIPE_BYTES), useful
         )
         self._small_stripes.total_tokens = 2 * self._large_stripes.total_tokens
@@ -302,7 +306,7 @@ class Repair:
                 with trio.move_on_after(COMMIT_INTERVAL_S):
                     await run.ended.wait()
                 acks, run.acks = run.acks, []
-                await self._commit_holders(acks)
+                await self._commit_new_replica_locations(acks)
                 for file, ack in acks:
                     made.setdefault(file.row_id, set()).add(ack.disk_id)
                 if on_made is not None:
@@ -320,28 +324,28 @@ class Repair:
         return found.space.revision
 
     async def _run_tasks(self, tasks: Sequence[CopyTask | DecodeTask], run: _RepairRun) -> None:
-        copies: list[_Copy] = []
+        copies: list[_PendingReplicaCopy] = []
         async with open_first_error_nursery() as nursery:
             for task in tasks:
                 if isinstance(task, DecodeTask):
-                    nursery.start_soon(self._decode_and_store, task, run)
+                    nursery.start_soon(self._decode_and_store_fragments, task, run)
                 else:
                     targets = iter(task.targets)
-                    copies += (_Copy(task, targets) for _ in range(task.count))
+                    copies += (_PendingReplicaCopy(task, targets) for _ in range(task.count))
             self._start_copies(copies, run, nursery)
         run.ended.set()
 
-    def _start_copies(self, copies: Iterable[_Copy], run: _RepairRun, nursery: trio.Nursery) -> None:
-        routes = defaultdict[tuple[bytes, bytes], list[_Copy]](list)
+    def _start_copies(self, copies: Iterable[_PendingReplicaCopy], run: _RepairRun, nursery: trio.Nursery) -> None:
+        routes = defaultdict[tuple[bytes, bytes], list[_PendingReplicaCopy]](list)
         for copy in copies:
-            if route := copy.next_route(run.failures):
+            if route := copy.next_source_and_target(run.failures):
                 routes[route].append(copy)
         for route, some in routes.items():
             for batch in _split_into_batches(some):
                 nursery.start_soon(self._copy_when_disks_free, batch, route, run, nursery)
 
     async def _copy_when_disks_free(
-        self, batch: Sequence[_Copy], route: tuple[bytes, bytes], run: _RepairRun, nursery: trio.Nursery
+        self, batch: Sequence[_PendingReplicaCopy], route: tuple[bytes, bytes], run: _RepairRun, nursery: trio.Nursery
     ) -> None:
         """Copy a batch as soon as both disks allow another call, and retry the failed copies with other sources or
         targets."""
@@ -353,17 +357,17 @@ class Repair:
         self._start_copies(batch, run, nursery)
 
     async def _copy_batch(
-        self, batch: Sequence[_Copy], source: ChunkClient, target: ChunkClient, run: _RepairRun
-    ) -> list[_Copy]:
+        self, batch: Sequence[_PendingReplicaCopy], source: ChunkClient, target: ChunkClient, run: _RepairRun
+    ) -> list[_PendingReplicaCopy]:
         """Copy chunks between two daemons, and return the copies that failed. A corrupt source replica is
         quarantined."""
         for copy in batch:
             await self._wait_for_rate_limit(copy.task.chunk.size)
         ack, failed, logged = Ack(target.disk_id, run.seen), [], set()
         chunk_ids = [copy.task.chunk.chunk_id for copy in batch]
-        errors = await target.copy_many(chunk_ids, source, ack.seen, deadline=self._deadline())
+        errors = await target.copy_many(chunk_ids, source, ack.seen, deadline=self._daemon_call_deadline())
         run.acks += [(copy.task.chunk, ack) for copy, error in zip(batch, errors, strict=True) if error is None]
-        deadline = self._deadline()
+        deadline = self._daemon_call_deadline()
         for copy, chunk_id, error in zip(batch, chunk_ids, errors, strict=True):
             if error is None:
                 continue
@@ -373,7 +377,7 @@ class Repair:
                 logged.add(error.code)
             if _is_source_replica_error(error):
                 with suppress(TrilithError):
-                    await source.report_corrupt(chunk_id, deadline=deadline)
+                    await source.report_corrupt_replica(chunk_id, deadline=deadline)
             run.failures.record_failure(
                 _classify_copy_failure(error, target), copy.task, source.disk_id, target.disk_id
             )
@@ -384,7 +388,7 @@ class Repair:
             failed.append(copy)
         return failed
 
-    async def _decode_and_store(self, task: DecodeTask, run: _RepairRun) -> None:
+    async def _decode_and_store_fragments(self, task: DecodeTask, run: _RepairRun) -> None:
         """Recreate the fragments of a task by decoding their stripe, and store them on their target disks."""
         stripe, failures = task.stripe.chunk, run.failures
         async with self._small_stripes if stripe.size <= SMALL_STRIPE_BYTES else self._large_stripes:
@@ -398,7 +402,7 @@ class Repair:
                         await self._put_fragment(stripe.fragments[index], fragment, run.disks[target], run)
 
     async def _put_fragment(self, file: ListedChunk, fragment: Fragment, node: ChunkClient, run: _RepairRun) -> None:
-        data, seen, deadline = b"".join((fragment.blocks, fragment.tail)), run.seen, self._deadline()
+        data, seen, deadline = b"".join((fragment.blocks, fragment.tail)), run.seen, self._daemon_call_deadline()
         try:
             await node.put(
                 file.chunk_id, fragment.hashes, data, seen=seen, deadline=deadline, cached=False, background=True
@@ -419,19 +423,22 @@ class Repair:
                 await self._wait_for_rate_limit(chunk.size)
                 with suppress(TrilithError):
                     return (
-                        await disk.report_corrupt(chunk.chunk_id, deadline=self._deadline(), background=True) == "good"
+                        await disk.report_corrupt_replica(
+                            chunk.chunk_id, deadline=self._daemon_call_deadline(), background=True
+                        )
+                        == "good"
                     )
         return False
 
     async def _wait_for_rate_limit(self, size: int) -> None:
-        record_progress()
+        record_step_progress()
         if self._bytes_per_s is not None:
             await self.pace.wait(size, self._bytes_per_s)
 
-    def _deadline(self) -> float:
+    def _daemon_call_deadline(self) -> float:
         return trio.current_time() + self._timings.request_deadline_s
 
-    async def _commit_holders(self, acks: Iterable[tuple[ListedChunk, Ack]]) -> None:
+    async def _commit_new_replica_locations(self, acks: Iterable[tuple[ListedChunk, Ack]]) -> None:
         by_file = defaultdict[ListedChunk, list[Ack]](list)
         for file, ack in acks:
             by_file[file].append(ack)
@@ -442,9 +449,9 @@ class Repair:
                 await self._meta.commit(AddHolders(scheme, batch))
 
 
-def _split_into_batches(copies: Iterable[_Copy]) -> Iterator[list[_Copy]]:
+def _split_into_batches(copies: Iterable[_PendingReplicaCopy]) -> Iterator[list[_PendingReplicaCopy]]:
     """Split the copies that have the same source and target into batches of one call each."""
-    batch, batch_bytes = list[_Copy](), 0
+    batch, batch_bytes = list[_PendingReplicaCopy](), 0
     for copy in copies:
         if (size := copy.task.chunk.size) > BATCHED_BYTES_MAX:
             yield [copy]

@@ -19,7 +19,7 @@ from typing import Self
 
 import msgspec
 
-from api.core.data.space import is_absent
+from api.core.data.space import is_disk_down_too_long
 from cluster.placement import Placement
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -45,7 +45,7 @@ class DiskSet:
     def of(cls, disks: Collection[Disk], state_time_ms: int, absent_after_s: float) -> Self:
         """Build the disk set as of `state_time_ms`, which determines which disks count as absent."""
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
-        absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
+        absent = frozenset(disk.disk_id for disk in used if is_disk_down_too_long(disk, state_time_ms, absent_after_s))
         attributes = [
             (disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used
         ]
@@ -85,7 +85,7 @@ class DiskSet:
             }
         return self._eligible_disks[pool]
 
-    def replacements(self, removed: Collection[bytes]) -> set[bytes]:
+    def replacement_disk_ids(self, removed: Collection[bytes]) -> set[bytes]:
         """Return the ids of the disks that have replaced these removed disks."""
         seats = {disk.seat or disk.disk_id for disk in self.removed if disk.disk_id in removed}
         return {disk.disk_id for disk in self.placeable if disk.seat in seats} if seats else set()
@@ -134,7 +134,7 @@ class ChunkPlan:
         """Return the total size of the replicas or fragments to create."""
         return sum(file.size * plan.missing for file, plan in zip(chunk.files, self.files, strict=True))
 
-    def is_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
+    def are_kept_files_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
         """Return whether each replica or fragment is confirmed on all the disks that are to keep it."""
         return all(disks >= {*plan.kept} for disks, plan in zip(confirmed, self.files, strict=True))
 

@@ -21,7 +21,7 @@ from api.steward.repair.rebuild import QuarantinedReplicas
 from api.steward.repair.repair import OnMade, Repair
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from api.steward.repair.spreading import plan_repair_on_temporary_disks
-from api.steward.repair.stripe_plan import plan_chunk
+from api.steward.repair.stripe_plan import plan_chunk_repair
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings
@@ -81,7 +81,7 @@ class ReplicaManager:
         """Return the cluster's disks as of the current state time."""
         return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
-    async def await_daemons(self, disks: DiskSet) -> None:
+    async def wait_for_daemons_to_respond(self, disks: DiskSet) -> None:
         """Wait briefly for the daemons that are not known to be down to respond.
 
         This process may have just started, or may not have connected to a new disk yet, and an entire scan would then
@@ -90,7 +90,7 @@ class ReplicaManager:
         expected = {disk.disk_id for disk in disks.placeable if disk.down_since_ms is None}
         with trio.move_on_after(3 * self._timings.reconnect_s):
             # Poll, because no event signals that a daemon has started to respond.
-            while expected.difference(node.disk_id for node in self._nodes.responding()):  # noqa: ASYNC110
+            while expected.difference(node.disk_id for node in self._nodes.responding_daemons()):  # noqa: ASYNC110
                 await trio.sleep(self._timings.reconnect_s / 10)
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[LocatedChunk]:
@@ -106,7 +106,9 @@ class ReplicaManager:
                     named[disk_id].append(file.chunk_id)
         found: dict[bytes, set[bytes]] = {}
         for _ in range(_QUERY_ATTEMPTS):
-            wanted = {node: named[node.disk_id] for node in self._nodes.responding() if node.disk_id not in found}
+            wanted = {
+                node: named[node.disk_id] for node in self._nodes.responding_daemons() if node.disk_id not in found
+            }
             found |= await find_replicas(wanted, self._meta.deadline())
         located = [LocatedChunk.of(chunk, found) for chunk in chunks]
         unconfirmed = [(one, file) for one in located for file in one.files if not file.confirmed]
@@ -114,23 +116,27 @@ class ReplicaManager:
             await self._find_unlisted_files(without_source)
         return located
 
-    async def count_missing(self, chunks: Sequence[ListedChunk], disk_ids: Sequence[bytes]) -> tuple[int, set[bytes]]:
+    async def count_missing_files(
+        self, chunks: Sequence[ListedChunk], disk_ids: Sequence[bytes]
+    ) -> tuple[int, set[bytes]]:
         """Return how many files these disks lack although the metadata lists them there, and the disks that did not
         respond."""
         files = [file for chunk in chunks for file in chunk.files]
         named = {one: ids for one in disk_ids if (ids := {file.chunk_id for file in files if one in file.holders})}
         found: dict[bytes, set[bytes]] = {}
         for _ in range(_QUERY_ATTEMPTS):
-            nodes = (node for node in self._nodes.responding() if node.disk_id in named.keys() - found.keys())
+            nodes = (node for node in self._nodes.responding_daemons() if node.disk_id in named.keys() - found.keys())
             found |= await find_replicas({node: sorted(named[node.disk_id]) for node in nodes}, self._meta.deadline())
         return sum(len(named[disk_id] - there) for disk_id, there in found.items()), named.keys() - found.keys()
 
     async def _find_unlisted_files(self, files: Sequence[LocatedFile]) -> None:
         """Search for the files on disks that their rows do not list, and add the disks that have them to the rows."""
-        nodes = self._nodes.responding()
+        nodes = self._nodes.responding_daemons()
         wanted = {node: [one.file.chunk_id for one in files if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._meta.deadline())
-        await self._repair.register_unlisted_files([(one, one.unlisted_disks(found)) for one in files], nodes)
+        await self._repair.register_unlisted_files(
+            [(one, one.disks_missing_from_metadata(found)) for one in files], nodes
+        )
 
     def plan(
         self, located: Iterable[LocatedChunk], disks: DiskSet, *, spread: bool = False
@@ -138,14 +144,14 @@ class ReplicaManager:
         """Return each chunk with its repair plan. With `spread`, `api.steward.repair.spreading` chooses the target
         disks."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
-        responding = [node.disk_id for node in self._nodes.responding()]
+        responding = [node.disk_id for node in self._nodes.responding_daemons()]
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
         nearly_full = {disk_id for disk_id, status in states.items() if status is not None and status.nearly_full}
         with_free_space = able - nearly_full
         plans = (
             (one, plan_repair_on_temporary_disks(one, disks, with_free_space) if spread else None) for one in located
         )
-        return [(one, plan or plan_chunk(one, disks, able, nearly_full)) for one, plan in plans]
+        return [(one, plan or plan_chunk_repair(one, disks, able, nearly_full)) for one, plan in plans]
 
     async def restore(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
@@ -156,7 +162,7 @@ class ReplicaManager:
         `spread`, see `plan`.
         """
         located = await self.locate(chunks)
-        await self.salvage(located, on_made)
+        await self.salvage_lost_chunks(located, on_made)
         plans = self.plan(located, disks, spread=spread)
         await self._create_files([(one, plan) for one, plan in plans if plan.lacking or one.has_lost_file], on_made)
         return located
@@ -175,21 +181,21 @@ class ReplicaManager:
                 work.crowded += disks.zones.has_avoidable_zone_sharing(one.chunk.scheme, one.files[0].there)
         return work
 
-    async def salvage(self, located: Sequence[LocatedChunk], on_made: OnMade | None = None) -> None:
+    async def salvage_lost_chunks(self, located: Sequence[LocatedChunk], on_made: OnMade | None = None) -> None:
         """Recover the lost chunks that are still in a disk's trash, or whose corrupt files have enough valid blocks."""
         if not (lost := [one for one in located if one.expected_redundancy().state == "lost"]):
             return
         async with open_first_error_nursery() as nursery:
-            for node in self._nodes.responding():
-                nursery.start_soon(self._undelete, lost, node)
+            for node in self._nodes.responding_daemons():
+                nursery.start_soon(self._recover_chunks_from_trash, lost, node)
         quarantined = QuarantinedReplicas.of(
             {state.disk_id: state.status for state in self._nodes.status() if state.status}
         )
         for one in lost:
-            if one.expected_redundancy().state == "lost" and quarantined.may_have(one.chunk):
-                await self._repair.salvage(one, self._nodes.responding(), on_made)
+            if one.expected_redundancy().state == "lost" and quarantined.may_include_chunk(one.chunk):
+                await self._repair.salvage_lost_chunk(one, self._nodes.responding_daemons(), on_made)
 
-    async def _undelete(self, lost: Sequence[LocatedChunk], node: ChunkClient) -> None:
+    async def _recover_chunks_from_trash(self, lost: Sequence[LocatedChunk], node: ChunkClient) -> None:
         files = [found for one in lost for found in one.files if node.disk_id in {*found.file.holders} - found.there]
         if files:
             with suppress(TrilithError):  # the disk accepts no writes, or its daemon runs an earlier release
@@ -197,13 +203,15 @@ class ReplicaManager:
                 for found in compress(files, there):
                     found.add_disks([node.disk_id], made=True)
 
-    async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade) -> None:
+    async def move_to_preferred_disks(
+        self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade
+    ) -> None:
         """Create files on the disks where they belong, then drop the files that have become surplus."""
         located = await self.locate(chunks)
         await self._create_files(self.plan(located, disks), on_made)
-        await self._drop_surplus([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
+        await self._drop_surplus_files([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
 
-    async def _drop_surplus(self, crowded: Sequence[LocatedChunk], disks: DiskSet, epoch: int) -> None:
+    async def _drop_surplus_files(self, crowded: Sequence[LocatedChunk], disks: DiskSet, epoch: int) -> None:
         """Drop the surplus files of chunks.
 
         All files that a chunk keeps must exist on working disks. A replica or a fragment is dropped only if a kept file
@@ -214,7 +222,7 @@ class ReplicaManager:
         located = await self.locate([one.with_current_holders() for one in crowded])
         states = {state.disk_id: state.status for state in self._nodes.status()}
         working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}
-        nodes = {node.disk_id: node for node in self._nodes.responding() if node.disk_id in working}
+        nodes = {node.disk_id: node for node in self._nodes.responding_daemons() if node.disk_id in working}
         surplus: dict[Scheme, list[SurplusReplica]] = {}
 
         async def check(file: ListedChunk, plan: ReplicaPlan) -> None:
@@ -225,7 +233,7 @@ class ReplicaManager:
 
         async with open_first_error_nursery() as nursery:
             for one, plan in self.plan(located, disks):
-                if plan.is_confirmed(found.confirmed & nodes.keys() for found in one.files):
+                if plan.are_kept_files_confirmed(found.confirmed & nodes.keys() for found in one.files):
                     for file, of_file in zip(one.chunk.files, plan.files, strict=True):
                         if of_file.surplus:
                             nursery.start_soon(check, file, of_file)
@@ -237,7 +245,7 @@ class ReplicaManager:
     async def _create_files(self, wanted: Sequence[tuple[LocatedChunk, ChunkPlan]], on_made: OnMade) -> None:
         """Create the files that the plans require, and record them in each chunk's `LocatedChunk`."""
         made = await self._repair.execute_plans(
-            wanted, {node.disk_id: node for node in self._nodes.responding()}, on_made
+            wanted, {node.disk_id: node for node in self._nodes.responding_daemons()}, on_made
         )
         if made:
             _log.info("replicas_made", replicas=made)

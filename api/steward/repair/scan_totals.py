@@ -23,7 +23,7 @@ def add_plan_to_scan_counts(
     if not plan.lacking:
         tally.moving += files
         tally.moving_bytes += size
-        tally.surplus += plan.surplus if plan.is_confirmed(file.confirmed for file in one.files) else 0
+        tally.surplus += plan.surplus if plan.are_kept_files_confirmed(file.confirmed for file in one.files) else 0
         return
     tally.missing += files
     tally.missing_bytes += size

@@ -76,7 +76,7 @@ class ReplicaScanTriggers:
         else:
             self._returned.add(status.disk_id)
 
-    def record_unrepaired(self, under_replicated: int, *, known_under_replicated: bool) -> None:
+    def record_unrepaired_chunks(self, under_replicated: int, *, known_under_replicated: bool) -> None:
         """Record that reported chunks still need work, and that `under_replicated` of them are under-replicated.
 
         `known_under_replicated` is true if the metadata already records under-replicated chunks.
@@ -130,7 +130,7 @@ class ReplicaScanTriggers:
         self._unfinished = False
         self._covered_by_scan = self._at_begin
 
-    def is_covered_by_scan(self, status: NodeStatus) -> bool:
+    def has_scanned_since_lost_reports(self, status: NodeStatus) -> bool:
         """Return whether a complete replica scan has run since this daemon last lost a writer's report of
         under-replicated chunks."""
         return (status.disk_id, status.boot, status.short_dropped) in self._covered_by_scan

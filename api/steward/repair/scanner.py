@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from api.core.data.chunk_rows import ChunkKey
 from api.core.data.layout import HardwareLayout
 from api.runtime.workers.throttle import SLEEP_PER_STEP, throttled
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from api.steward.repair.located import LocatedChunk
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.replicas import ReplicaManager
@@ -128,7 +128,7 @@ class Scanner:
         disks, tally = self._disks, part.tally
         while part.cursor is not None:
             page = await self._read_page(self._query, part, part.cursor)
-            located, plans = await self._locate_and_plan(page, part)
+            located, plans = await self._locate_chunks_and_plan_repair(page, part)
             for one, plan in plans:
                 add_plan_to_scan_counts(tally, one, plan, disks.absent, _limit_for_slice(REMEMBERED_IDS_MAX, part))
                 tally.fragile += one.is_vulnerable_to_zone_loss(disks.zones, disks.absent)
@@ -149,7 +149,7 @@ class Scanner:
         while part.cursor is not None:
             page = await self._read_page(self._query, part, part.cursor)
             async with throttled():
-                missing, unanswered = await self._replicas.count_missing(page.chunks, self._scan.disks)
+                missing, unanswered = await self._replicas.count_missing_files(page.chunks, self._scan.disks)
                 part.tally.missing, part.tally.unanswered = missing, sorted(unanswered)
                 part.tally.chunks += max(1, len(page.chunks))  # count an empty page as 1, so that it shows as progress
                 part.cursor = None if missing or unanswered else page.cursor
@@ -169,7 +169,7 @@ class Scanner:
                         continue
                     for batch in batched(chunks, self._batch_size(chunks), strict=False):
                         earlier.append(trio.Event())
-                        admitted = await self._admit_batch(batch, is_urgent=is_urgent)
+                        admitted = await self._wait_until_batch_may_start(batch, is_urgent=is_urgent)
                         nursery.start_soon(
                             partial(self._repair_batch, admitted, part, earlier[-1], is_urgent=is_urgent)
                         )
@@ -182,7 +182,7 @@ class Scanner:
         size = max(1, by_bytes, CHUNKS_PER_DISK * len(self._disks.placeable) // BATCHES_MIN)
         return min(size, BATCH_CHUNKS) if self._scan.step == "moving" else size
 
-    async def _admit_batch(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
+    async def _wait_until_batch_may_start(self, batch: Sequence[ListedChunk], *, is_urgent: bool) -> list[ListedChunk]:
         """Wait until another batch may start, and return those of its chunks that are not already in progress.
 
         Normal batches wait for the urgent batches, which they would otherwise overtake in the queues of the disks and
@@ -210,7 +210,7 @@ class Scanner:
 
         await self._checkpoint()
         if self._scan.step == "moving":
-            await self._replicas.move(chunks, self._disks, self._share.epoch, on_files_created)
+            await self._replicas.move_to_preferred_disks(chunks, self._disks, self._share.epoch, on_files_created)
         else:
             await self._replicas.restore(chunks, self._disks, on_files_created, spread=self._scan.chunks == "short")
         self._in_progress.difference_update(chunk.row_id for chunk in chunks)
@@ -232,7 +232,7 @@ class Scanner:
         """Return the chunks of a page that need work in this scan."""
         if self._scan.chunks != "all":
             return page.chunks
-        _, plans = await self._locate_and_plan(page, part)
+        _, plans = await self._locate_chunks_and_plan_repair(page, part)
         if self._scan.step == "moving":
             return [one.chunk for one, plan in plans if plan.needs_work]
         spare_max, absent = self._scan.spare_max, self._disks.absent
@@ -243,7 +243,7 @@ class Scanner:
             if spare_max is None or one.expected_redundancy(absent).tolerable_losses <= spare_max
         ]
 
-    async def _locate_and_plan(
+    async def _locate_chunks_and_plan_repair(
         self, page: ChunksFound, part: SliceScan
     ) -> tuple[list[LocatedChunk], list[tuple[LocatedChunk, ChunkPlan]]]:
         """Locate the chunks of a page, and plan those that may need work.
@@ -255,7 +255,7 @@ class Scanner:
         located = await self._replicas.locate(page.chunks)
         self._located_s = trio.current_time() - began
         pause_s = SLEEP_PER_STEP * min(before_s, self._located_s)
-        record_progress(pause_s)
+        record_step_progress(pause_s)
         await trio.sleep(pause_s)
         placed = len(located) if self._scan.places_all else _limit_for_slice(SAMPLED_MAX, part) - part.tally.chunks
         planned = [one for number, one in enumerate(located) if number < placed or not one.is_healthy(self._disks)]
@@ -275,7 +275,7 @@ class Scanner:
                 # only from the leader.
                 rests = 1 if query.lacking else SLEEP_PER_STEP
                 self._read_at = trio.current_time() + rests * took_s / self._share.fraction
-        record_progress()
+        record_step_progress()
         return page
 
 

@@ -52,7 +52,7 @@ class SharedScans:
         space = await self._nodes.space.read()
         if (scan := self._current_scan(space)) is None:
             return
-        self._parts = await self._load_slices(scan)
+        self._parts = await self._load_slice_progress(scan)
         if all(part.cursor is None for part in self._parts):
             return
         self._saved = {part.number: msgspec.msgpack.encode(part) for part in self._parts}
@@ -65,14 +65,14 @@ class SharedScans:
                     "the repair scan has ended, or the cluster's disks have changed since it was planned",
                 )
             if trio.current_time() >= self._saved_at + SAVE_INTERVAL_S:
-                await self._save_slices()
+                await self._save_slice_progress()
 
         disks = self._replicas.current_disks(space)
-        await self._replicas.await_daemons(disks)
+        await self._replicas.wait_for_daemons_to_respond(disks)
         layout = HardwareLayout.from_registered_disks(space, self._nodes)
         with suppress_refused("DisksChanged"):
             await Scanner(self._meta, self._replicas, scan, disks, layout, self._share, checkpoint).run(self._parts)
-        await self._save_slices()
+        await self._save_slice_progress()
 
     def _current_scan(self, space: SpaceInfo) -> RepairScan | None:
         repair = space.repair
@@ -82,11 +82,11 @@ class SharedScans:
             else None
         )
 
-    async def _load_slices(self, scan: RepairScan) -> list[SliceScan]:
+    async def _load_slice_progress(self, scan: RepairScan) -> list[SliceScan]:
         stored = {part.number: part for part in (await self._meta.read(GetSliceScans(scan.number))).slices}
         return [stored.get(number) or SliceScan(number, scan.number) for number in self._share.slice_numbers]
 
-    async def _save_slices(self) -> None:
+    async def _save_slice_progress(self) -> None:
         self._saved_at = trio.current_time()
         async with self._saving:
             encoded = {part.number: msgspec.msgpack.encode(part) for part in self._parts}

@@ -29,7 +29,7 @@ def plan_repair_on_temporary_disks(one: LocatedChunk, disks: DiskSet, with_free_
         return None
     zone_max = chunk.scheme.m if isinstance(chunk.scheme, ErasureCoded) else 1
     in_zone = Counter(zone_of.get(disk_id) for some in counting for disk_id in some)
-    unused = with_free_space - {*chunk.holders} - disks.replacements(chunk.removed)
+    unused = with_free_space - {*chunk.holders} - disks.replacement_disk_ids(chunk.removed)
     choices = [disk.disk_id for _, disk in disks.placement(chunk.scheme.pool).scores(chunk.chunk_id, unused)]
     plans = []
     for count in lacking:

@@ -25,15 +25,17 @@ type _StripeLayout = list[set[bytes]]
 """For each fragment of a stripe, the set of disks that store it."""
 
 
-def plan_chunk(one: LocatedChunk, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()) -> ChunkPlan:
+def plan_chunk_repair(
+    one: LocatedChunk, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()
+) -> ChunkPlan:
     """Return the repair plan for a chunk, whether it is replicated or erasure-coded."""
     if one.chunk.fragments:
-        return plan_stripe(one.chunk, [found.there for found in one.files], disks, able, nearly_full)
+        return plan_stripe_repair(one.chunk, [found.there for found in one.files], disks, able, nearly_full)
     plan = plan_replicas(one.chunk, one.files[0].there, disks, able)
     return ChunkPlan(plan.lacking, (plan,))
 
 
-def plan_stripe(
+def plan_stripe_repair(
     stripe: ListedChunk, there: Sequence[Set[bytes]], disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes]
 ) -> ChunkPlan:
     """Return the repair plan for an erasure-coded stripe. `there` has the disks that store each fragment, and `able`

@@ -38,7 +38,7 @@ async def restore_under_replicated(
     """
     reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
     waiting = False
-    for node in [node for node in nodes.responding() if node.disk_id in reporting]:
+    for node in [node for node in nodes.responding_daemons() if node.disk_id in reporting]:
         try:
             chunk_ids, more = await node.next_under_replicated(
                 deadline=trio.current_time() + timings.metadata_deadline_s
@@ -58,8 +58,12 @@ async def restore_under_replicated(
 async def confirm_replica_scan(nodes: Nodes, timings: Timings, triggers: ReplicaScanTriggers) -> None:
     """Notify each daemon that has lost reports of under-replicated chunks once a replica scan has made up for the loss.
     Until then, the cluster's status is degraded."""
-    for node in nodes.responding():
-        if (status := nodes.last_status(node)) and status.awaits_count and triggers.is_covered_by_scan(status):
+    for node in nodes.responding_daemons():
+        if (
+            (status := nodes.last_status(node))
+            and status.awaits_count
+            and triggers.has_scanned_since_lost_reports(status)
+        ):
             with suppress(TrilithError):  # the next confirmation of the replica scan tries again
                 await node.next_under_replicated(
                     dropped_before_scan=status.short_dropped, deadline=trio.current_time() + timings.connect_s

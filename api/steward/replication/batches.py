@@ -35,11 +35,11 @@ class CommitBatcher[T]:
         batch = self._open
         batch.items.append(item)
         batch.timer.deadline = trio.current_time() + (BATCH_WAIT_S if len(batch.items) < BATCH_ITEMS_MAX else 0)
-        await (self._wait_and_commit(batch) if len(batch.items) == 1 else batch.ended.wait())
+        await (self._commit_batch_after_delay(batch) if len(batch.items) == 1 else batch.ended.wait())
         if batch.error is not None:
             raise batch.error
 
-    async def _wait_and_commit(self, batch: _Batch[T]) -> None:
+    async def _commit_batch_after_delay(self, batch: _Batch[T]) -> None:
         try:
             with batch.timer:
                 await trio.sleep_forever()

@@ -11,7 +11,7 @@ from api.client.s3 import S3Client, s3_path
 from api.core.events.senders import Destination
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from api.runtime.outbound.tls import tls_context
-from cluster.outside_proxy import proxy_for
+from cluster.outside_proxy import configured_proxy_for_url
 from metaraft.protocol.targets import TARGETS_MAX, Target
 
 _context_lock = threading.Lock()
@@ -27,7 +27,7 @@ class TargetClient(S3Client):
         super().__init__(access, region=target.region or DEFAULT_REGION)
         self._target = target
         self._destination = destination
-        self._proxy = proxy_for(url)
+        self._proxy = configured_proxy_for_url(url)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request like `Client.call`, but remove the bucket from the path if the target uses virtual-host

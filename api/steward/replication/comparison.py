@@ -8,12 +8,12 @@ from email.message import Message
 
 from api.client.http import http_status_of
 from api.client.s3 import s3_path
-from api.client.s3_writes import lock_from_headers, unexpired_lock
+from api.client.s3_writes import lock_from_headers, unexpired_object_lock
 from api.core.encryption.headers import ALGORITHMS, SSE
 from api.protocols.s3.formats.headers import METADATA
 from api.protocols.s3.protocol.unsupported_headers import SNOWBALL
 from api.steward.replication.description import ORIGIN_METADATA_HEADER
-from api.steward.replication.feature_trials import is_unsupported
+from api.steward.replication.feature_trials import is_unsupported_feature_error
 from api.steward.replication.target import RemoteTarget
 from cluster.errors import Refused
 from metaraft.protocol.locks import Lock
@@ -22,7 +22,7 @@ from metaraft.protocol.model import Version
 _TAG_COUNT = "x-amz-tagging-count"
 
 
-async def find_differences(
+async def find_replica_differences(
     remote: RemoteTarget, key: str, version: Version, version_id: str, replica_headers: Message
 ) -> list[str]:
     """Return the properties (`size` and those in `DROPPABLE_PROPERTIES`) in which a replica differs from its source
@@ -36,7 +36,7 @@ async def find_differences(
         "size": replica_headers.get("content-length") in (None, str(version.size)),
         "encryption": mode is None or replica_headers.get(SSE, "") in (ALGORITHMS.get(mode), ALGORITHMS["kms"]),
         "tags": "tags" in losses or await _tags_match(remote, key, version, version_id, replica_headers),
-        "lock": version.lock is None or lock_satisfies(lock_from_headers(replica_headers), version.lock),
+        "lock": version.lock is None or replica_lock_is_sufficient(lock_from_headers(replica_headers), version.lock),
         "headers": not changed_headers(version, replica_headers),
     }
     return [name for name, equal in is_equal.items() if not equal and name not in losses]
@@ -64,7 +64,7 @@ async def read_replica_tags(remote: RemoteTarget, key: str, version_id: str) -> 
     except Refused as error:
         if http_status_of(error) == "403":
             return None
-        if is_unsupported(error) or error.code == "NoSuchTagSet":
+        if is_unsupported_feature_error(error) or error.code == "NoSuchTagSet":
             return {}
         raise
     tags = [{part.name: part.text for part in tag.children} for one in found.all("TagSet") for tag in one.all("Tag")]
@@ -82,11 +82,11 @@ async def _tags_match(
     return tags == version.tags
 
 
-def lock_satisfies(current: Lock, wanted: Lock) -> bool:
+def replica_lock_is_sufficient(current: Lock, wanted: Lock) -> bool:
     """Return whether a replica's lock already satisfies the source version's lock, and so needs no change."""
     if wanted.hold not in (None, bool(current.hold)):
         return False
-    there, here = current.retention, unexpired_lock(wanted, time.time() * 1000).retention
+    there, here = current.retention, unexpired_object_lock(wanted, time.time() * 1000).retention
     if here is None or there is None:
         return here is None
     # Compare the retention dates in seconds, because some object stores drop the milliseconds.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from api.client.parts import PART_BYTES_MIN
 from api.client.s3 import encode_header_for_forwarding
-from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, tagging_header, unexpired_lock
+from api.client.s3_writes import LARGE_PART_BYTES, SINGLE_BYTES_MAX, tagging_header, unexpired_object_lock
 from api.core.encryption.choice import EncryptionChoice
 from api.core.encryption.headers import encryption_headers
 from api.protocols.s3.formats.headers import METADATA, object_headers
@@ -35,7 +35,7 @@ _MD5 = re.compile(r"[0-9a-f]{32}")
 
 
 @dataclass(frozen=True, slots=True)
-class Piece:
+class UploadPiece:
     """The byte range that one request uploads: an entire object (`number` 0) or a part. `md5` is None if it must be
     computed."""
 
@@ -45,7 +45,9 @@ class Piece:
     checksums: dict[ChecksumAlgorithm, Checksum] = field(default_factory=dict)
 
 
-def upload_pieces(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
+def plan_upload_pieces(
+    version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN
+) -> list[UploadPiece]:
     """Return the pieces in which to upload a version.
 
     The original parts are kept so that the ETag stays the same, unless S3 does not allow their sizes.
@@ -53,11 +55,13 @@ def upload_pieces(version: Version, heads: Sequence[PartHead], part_bytes_min: i
     shows_md5 = version.encryption is None or version.encryption.mode == "s3"
     if not heads and version.size <= SINGLE_BYTES_MAX:
         is_md5 = shows_md5 and not version.has_given_etag and _MD5.fullmatch(version.etag)
-        return [Piece(0, Span(0, version.size), bytes.fromhex(version.etag) if is_md5 else None, version.checksums)]
+        return [
+            UploadPiece(0, Span(0, version.size), bytes.fromhex(version.etag) if is_md5 else None, version.checksums)
+        ]
     pieces, start = [], 0
     for head in heads:
         pieces.append(
-            Piece(head.number, Span(start, start + head.size), head.md5 if shows_md5 else None, head.checksums)
+            UploadPiece(head.number, Span(start, start + head.size), head.md5 if shows_md5 else None, head.checksums)
         )
         start += head.size
     sizes = [head.size for head in heads]
@@ -66,7 +70,7 @@ def upload_pieces(version: Version, heads: Sequence[PartHead], part_bytes_min: i
     return _split_into_parts(version.size, LARGE_PART_BYTES)
 
 
-def equal_pieces(pieces: list[Piece]) -> list[Piece]:
+def to_equal_sized_pieces(pieces: list[UploadPiece]) -> list[UploadPiece]:
     """Return parts that every store accepts: numbered consecutively, and of equal size except for a smaller last part.
 
     Returns the given list itself if it already qualifies.
@@ -78,9 +82,9 @@ def equal_pieces(pieces: list[Piece]) -> list[Piece]:
     return _split_into_parts(size, max(EQUAL_PART_BYTES, math.ceil(size / UPLOAD_PARTS_MAX)))
 
 
-def _split_into_parts(size: int, part_bytes: int) -> list[Piece]:
+def _split_into_parts(size: int, part_bytes: int) -> list[UploadPiece]:
     starts = enumerate(range(0, max(size, 1), part_bytes), 1)
-    return [Piece(number, Span(start, min(start + part_bytes, size))) for number, start in starts]
+    return [UploadPiece(number, Span(start, min(start + part_bytes, size))) for number, start in starts]
 
 
 def origin_header_fits(version: Version) -> bool:
@@ -103,7 +107,7 @@ def content_type_and_metadata_names(key: str, version: Version) -> tuple[str, ..
     return (version.content_type, *version.user_metadata) if is_plain and key.isprintable() else None
 
 
-def choose_checksum_algorithm(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
+def choose_checksum_algorithm(version: Version, pieces: Sequence[UploadPiece]) -> ChecksumAlgorithm | None:
     """Return the first of the version's checksum algorithms that the target can verify and store, or None."""
     for algorithm, checksum in version.checksums.items():
         types = DIGESTS[algorithm].types if pieces and pieces[0].number else ("FULL_OBJECT",)
@@ -132,7 +136,7 @@ def replica_request_headers(version: Version, route: ReplicationRoute, now_ms: f
     if route.storage_class:
         headers["x-amz-storage-class"] = route.storage_class
     if version.lock is not None:
-        headers.update(lock_headers(unexpired_lock(version.lock, now_ms)))
+        headers.update(lock_headers(unexpired_object_lock(version.lock, now_ms)))
     if (encryption := version.encryption) is not None:
         choice = EncryptionChoice(
             encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context

@@ -10,7 +10,7 @@ from api.client.http import http_status_of
 from api.client.s3 import s3_path, server_reason_of
 from api.core.events.notifications.schema import UNVERSIONED_TARGET_WARNING, Ability, StoreProbeResult
 from api.core.events.senders import Destination
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.steward.replication import feature_trials
 from api.steward.replication.feature_trials import TRIAL_NAME, UNUSUAL_KEY_PATTERNS
 from api.steward.replication.target import RemoteTarget
@@ -74,7 +74,7 @@ async def check_target_for_rule(sealer: Sealer, bucket: Bucket, target: Target, 
     """
     try:
         found = await probe_target_features(
-            target, unseal_destination(target, sealer), route, NEW_RULE_TRIALS_TIMEOUT_S
+            target, decrypt_target_destination(target, sealer), route, NEW_RULE_TRIALS_TIMEOUT_S
         )
     except TrilithError as error:
         return [f"the target {target.name} cannot be used: {error.message}"]
@@ -129,7 +129,7 @@ async def _why_conditions_unsupported(remote: RemoteTarget, key: str) -> str | N
     MinIO, for example, enforces a condition only on an object that exists.
     """
     error = await feature_trials.try_put_with_wrong_md5(remote, key, {"if-match": f'"{TRIAL_NAME}"'})
-    if error is not None and feature_trials.is_unsupported(error):
+    if error is not None and feature_trials.is_unsupported_feature_error(error):
         return f"the store refuses the request: {server_reason_of(error)}"
     return "" if remote.is_trilith or (error is not None and http_status_of(error) in ("404", "412")) else None
 

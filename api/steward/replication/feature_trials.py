@@ -67,7 +67,7 @@ class FeatureTestUpload(NamedTuple):
     headers: Message
 
 
-def is_unsupported(error: TrilithError) -> bool:
+def is_unsupported_feature_error(error: TrilithError) -> bool:
     """Return whether an error may mean that the store does not support a header or a request."""
     is_other = error.code in (*_BAD_DIGEST, "ExpiredToken", "InvalidToken", "RequestTimeout")
     return http_status_of(error) in ("400", "405", "501") and not is_other
@@ -102,7 +102,7 @@ async def run_cached_feature_test[*A](
         return trial.lack
 
 
-async def target_preserves[*A](
+async def target_preserves_property[*A](
     loss: str,
     why_unsupported: Callable[[RemoteTarget, str, *A], Awaitable[str]],
     remote: RemoteTarget,
@@ -129,7 +129,7 @@ async def target_preserves[*A](
     return not lack
 
 
-async def check_key_supported(remote: RemoteTarget, key: str) -> None:
+async def check_object_key_supported(remote: RemoteTarget, key: str) -> None:
     """Check that the target can store this object key unchanged.
 
     Raises Refused (TargetLacks) if the target would refuse the key, or would confuse it with another key's replica.
@@ -276,7 +276,7 @@ async def why_header_unsupported(remote: RemoteTarget, key: str, name: str, valu
     """Return why the target does not support an optional PUT header, or an empty string if it does."""
     if (error := await try_put_with_wrong_md5(remote, key, {name: value})) is None:
         return "the store does not verify Content-MD5"
-    return _unsupported_reason(error) if is_unsupported(error) else ""
+    return _unsupported_reason(error) if is_unsupported_feature_error(error) else ""
 
 
 @asynccontextmanager
@@ -346,6 +346,6 @@ async def _get_xml_or_none(remote: RemoteTarget, path: str, query: dict[str, str
 
 def _unsupported_reason(error: TrilithError) -> str:
     """Return the text for an error which means that a feature is unsupported. Re-raises any other error."""
-    if not is_unsupported(error):
+    if not is_unsupported_feature_error(error):
         raise error
     return f"the store refuses the request: {server_reason_of(error)[:200]}"

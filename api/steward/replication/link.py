@@ -47,7 +47,7 @@ from metaraft.protocol.replication import (
     Delivery,
     Link,
     ReplicationRoute,
-    matching_route,
+    matching_replication_rule,
 )
 
 PROBE_S_MAX = 10.0
@@ -83,7 +83,7 @@ class LinkSender:
         self._cluster = cluster
         self._link = link
         self._open_remote = open_remote
-        self._error = link.obstacles.reason_for_share(cluster.share)
+        self._error = link.obstacles.reason_for_work_share(cluster.share)
         self._is_usable = False
         self._routes: tuple[ReplicationRoute, ...] = ()
         self._level = 0
@@ -126,7 +126,7 @@ class LinkSender:
                 await trio.sleep(self._backoff_s(failures))
 
     def _backoff_s(self, failures: int) -> float:
-        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).delay_after(failures)
+        return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).delay_after_failures(failures)
 
     # ---- checking the target
 
@@ -146,7 +146,7 @@ class LinkSender:
             # failing.
             self._handled_check_request, self._has_failed_since = (
                 link.asked,
-                not self._retries.retry_early(trio.current_time()),
+                not self._retries.retry_all_keys_early(trio.current_time()),
             )
         still_fails = (link.failed > 0 and self._has_failed_since) or not self._is_usable
         if link.asked and (still_fails or (not link.failed and self._cluster.share.slices & ~link.answered)):
@@ -299,11 +299,13 @@ class LinkSender:
             link.bucket, key, VersionSelector(None if waiting.null else waiting.revision)
         )
         found_at = trio.current_time()
-        if found is None or not _is_still_pending(waiting, found.version.delivery_on_link(link.link_id)):
+        if found is None or not _is_version_still_pending(waiting, found.version.delivery_on_link(link.link_id)):
             return False
         replica = Replica(cluster, remote, link.link_id, key, found)
-        route = matching_route(self._routes, link.target, key, found.version.tags) or ReplicationRoute(link.target)
-        record_progress = partial(self._record_progress, waiting)
+        route = matching_replication_rule(self._routes, link.target, key, found.version.tags) or ReplicationRoute(
+            link.target
+        )
+        record_progress = partial(self._record_delivery_progress, waiting)
         transfer = Transfer(remote, cluster.reads, cluster.new_call, record_progress, replica=replica, route=route)
         try:
             try:
@@ -318,9 +320,13 @@ class LinkSender:
             except TrilithError as error:
                 if error.code == "StaleSteward":
                     raise
-                await self._record_failure(waiting, transfer.delivery, error, transfer.wasted_uploads)
+                await self._record_delivery_failure(waiting, transfer.delivery, error, transfer.wasted_uploads)
                 return False
-            await (self._record_missing(waiting) if result is None else self._record_result(waiting, result, express))
+            await (
+                self._record_missing_replica(waiting)
+                if result is None
+                else self._record_delivery_result(waiting, result, express)
+            )
         except BaseException:
             if transfer.has_written and not remote.is_trilith:
                 await self._requeue_key(key)
@@ -339,7 +345,7 @@ class LinkSender:
             self._queued.remove(key)
             yield
 
-    async def _record_result(self, waiting: BacklogEntry, delivery: Delivery, express: bool) -> None:
+    async def _record_delivery_result(self, waiting: BacklogEntry, delivery: Delivery, express: bool) -> None:
         """Commit the result of a delivery.
 
         The commit is batched only while more keys are in progress than there are connections, so that no connection is
@@ -358,13 +364,13 @@ class LinkSender:
         version = (waiting.key, waiting.revision, waiting.turn)
         await self._cluster.meta.commit(RecordDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
 
-    async def _record_progress(self, waiting: BacklogEntry, delivery: Delivery) -> None:
+    async def _record_delivery_progress(self, waiting: BacklogEntry, delivery: Delivery) -> None:
         """Record the progress of an unfinished attempt. The state and the error of the previous attempt are kept."""
         await self._record_delivery(
             waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error
         )
 
-    async def _record_missing(self, waiting: BacklogEntry) -> None:
+    async def _record_missing_replica(self, waiting: BacklogEntry) -> None:
         """Record that a version's replica is missing at the target, so that the version is sent again.
 
         Below feature level 4, the version is sent with the `VersionOrigin` of its first attempt, so the target accepts
@@ -374,7 +380,7 @@ class LinkSender:
         delivery = Delivery(self._link.link_id, "superseded" if sends_again else "pending")
         await self._record_delivery(waiting, delivery, is_missing=sends_again)
 
-    async def _record_failure(
+    async def _record_delivery_failure(
         self, waiting: BacklogEntry, delivery: Delivery, error: TrilithError, uploads: int
     ) -> None:
         """Record a failed attempt, unless the entire target is unusable.
@@ -403,7 +409,7 @@ class LinkSender:
             record_error(error, f"bucket {self._link.bucket}")
 
 
-def _is_still_pending(waiting: BacklogEntry, delivery: Delivery | None) -> bool:
+def _is_version_still_pending(waiting: BacklogEntry, delivery: Delivery | None) -> bool:
     """Return whether a version still needs to be sent as its backlog entry says.
 
     A version that was queued again since then may have to wait until an older version is sent.

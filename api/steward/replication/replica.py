@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from api.client.http import http_status_of
 from api.client.s3 import s3_path
 from api.protocols.s3.formats.originals import REVISION
-from api.protocols.s3.formats.replication import REPLICA, maybe_parse_origin
+from api.protocols.s3.formats.replication import REPLICA, maybe_parse_version_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
 from api.steward.replication.description import ORIGIN_METADATA_HEADER, origin_header_fits
 from api.steward.replication.source import SourceCluster
@@ -71,12 +71,14 @@ class Replica:
         """Return the headers of the replica, or None. If its version id is unknown, it is found only while it is
         current."""
         known = self.delivery.version_id
-        if not known and (target_headers := await self.head_original(headers)) is not None:
+        if not known and (target_headers := await self.head_original_at_target(headers)) is not None:
             return target_headers
         if not known and self._remote.is_trilith:
             known = version_id_of(self.found.version)
         for version_id in (known, "") if self._remote.version_query(known) else ("",):
-            if (target_headers := await self.head(version_id, headers)) is not None and self.matches(target_headers):
+            if (target_headers := await self.head(version_id, headers)) is not None and self.matches_target_object(
+                target_headers
+            ):
                 return target_headers
         return None
 
@@ -96,7 +98,7 @@ class Replica:
                 if (
                     has_size
                     and (target_headers := await self.head(one.value("VersionId") or NULL_VERSION_ID, headers))
-                    and self.matches(target_headers)
+                    and self.matches_target_object(target_headers)
                 ):
                     return target_headers
             marker = page.find("NextKeyMarker")
@@ -106,13 +108,13 @@ class Replica:
             query |= {"key-marker": decode(marker.text), "version-id-marker": page.value("NextVersionIdMarker") or ""}
         raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
 
-    async def head_original(self, headers: dict[str, str] | None = None) -> Message | None:
+    async def head_original_at_target(self, headers: dict[str, str] | None = None) -> Message | None:
         """Return the headers of the original at the target, if this version was itself replicated from there. Otherwise
         None."""
         if not self._may_have_original:
             return None
         target_headers = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
-        return target_headers if target_headers is not None and self.matches(target_headers) else None
+        return target_headers if target_headers is not None and self.matches_target_object(target_headers) else None
 
     def identifies_this_source_version(self, target_headers: Message) -> bool:
         """Return whether an object at the target carries this version's `VersionOrigin`, the header that identifies the
@@ -120,10 +122,10 @@ class Replica:
 
         The field `source` of that value is ignored, because a restore by a release of feature level 3 changed it.
         """
-        origin = self._parse_origin(target_headers)
+        origin = self._parse_origin_header(target_headers)
         return origin is not None and replace(origin, source=self.origin.source) == self.origin
 
-    def matches(self, target_headers: Message) -> bool:
+    def matches_target_object(self, target_headers: Message) -> bool:
         """Return whether an object at the target is this version's replica, or the original that this version was
         copied from."""
         if self.identifies_this_source_version(target_headers):
@@ -153,7 +155,7 @@ class Replica:
         For a version from a backup, later replicas from any source count, because several clusters may have been
         restored from that backup.
         """
-        origin = self._parse_origin(target_headers)
+        origin = self._parse_origin_header(target_headers)
         is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
         return origin is not None and is_comparable and origin.is_newer_than(self.origin)
 
@@ -164,7 +166,7 @@ class Replica:
         An object without the header that identifies a source version is assumed to be such an object, unless it is
         older than the version or has the same content.
         """
-        if (origin := self._parse_origin(current)) is None:
+        if (origin := self._parse_origin_header(current)) is None:
             is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
             is_newer = self._is_from_backup and is_other and self._may_be_newer_at_target(current)
         else:
@@ -178,12 +180,12 @@ class Replica:
             and not await is_versioning_enabled(self._remote, default=False)
         )
 
-    async def is_target_ahead(self, current: Message | None) -> bool:
+    async def target_has_newer_object(self, current: Message | None) -> bool:
         """Return whether the target's current object is newer than all versions of the key in this cluster."""
-        newest = None if current is None else await self.of_newest_version()
-        if current is None or newest is None or newest.matches(current):
+        newest = None if current is None else await self.replica_of_newest_version()
+        if current is None or newest is None or newest.matches_target_object(current):
             return False
-        origin = self._parse_origin(current)
+        origin = self._parse_origin_header(current)
         is_clients = origin is None and self._remote.is_trilith and newest._may_be_newer_at_target(current)
         return (
             is_clients
@@ -191,7 +193,7 @@ class Replica:
             or await newest.would_destroy_newer_object(current)
         )
 
-    async def of_newest_version(self) -> "Replica | None":
+    async def replica_of_newest_version(self) -> "Replica | None":
         """Return the Replica for the key's newest version in this cluster, or None if the key has no versions."""
         found = await self._cluster.find_version(self.found.bucket.name, self.key)
         return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)
@@ -229,8 +231,8 @@ class Replica:
             _last_modified_ms(target_headers) + (0 if precedes_original else _CLOCK_TOLERANCE_MS) > self.origin.order_ms
         )
 
-    def _parse_origin(self, target_headers: Message) -> VersionOrigin | None:
-        return maybe_parse_origin(target_headers.get(self._origin_header, ""))
+    def _parse_origin_header(self, target_headers: Message) -> VersionOrigin | None:
+        return maybe_parse_version_origin(target_headers.get(self._origin_header, ""))
 
     def _source_id(self, cluster_id: str) -> str:
         """Return the value that identifies the source of a replica (`VersionOrigin.source`): a hash of the cluster and
@@ -258,14 +260,16 @@ def version_id_from_headers(target_headers: Message) -> str:
     return target_headers.get("x-amz-version-id", NULL_VERSION_ID)
 
 
-def reported_revision(target_headers: Message) -> int:
+def revision_reported_by_target(target_headers: Message) -> int:
     """Return the revision that a Trilith target reports for a replica that keeps its original version id, or 0."""
     text = target_headers.get(REVISION, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else 0
 
 
 def _revision_from_headers(target_headers: Message) -> int:
-    return reported_revision(target_headers) or revision_from_version_id(version_id_from_headers(target_headers))
+    return revision_reported_by_target(target_headers) or revision_from_version_id(
+        version_id_from_headers(target_headers)
+    )
 
 
 def _last_modified_ms(target_headers: Message) -> int:

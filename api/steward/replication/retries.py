@@ -39,7 +39,7 @@ class RetrySchedule:
         self._keys: dict[str, _KeyFailures] = {}
 
     def is_due(self, waiting: BacklogEntry, now: float, *, with_others: bool) -> bool:
-        failures = self._failures_of(waiting)
+        failures = self._failures_of_key(waiting)
         return (with_others or not waiting.error) if failures is None else now >= failures.due_at
 
     def record_failure(self, waiting: BacklogEntry, now: float, *, uploads: int) -> bool:
@@ -53,11 +53,11 @@ class RetrySchedule:
             return bool(waiting.error)
         # If the version is already marked as failed, assume that a previous steward has uploaded it repeatedly.
         earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0
-        failures = self._keys[waiting.key] = self._failures_of(waiting) or _KeyFailures(
+        failures = self._keys[waiting.key] = self._failures_of_key(waiting) or _KeyFailures(
             waiting.revision, now, uploads=earlier
         )
         failures.attempts += 1
-        pause_s = self._backoff.delay_after(failures.attempts)
+        pause_s = self._backoff.delay_after_failures(failures.attempts)
         for _ in range(uploads):
             pause_s = longest_s * _UPLOAD_PAUSES[failures.uploads % len(_UPLOAD_PAUSES)]
             failures.uploads += 1
@@ -69,7 +69,7 @@ class RetrySchedule:
     def record_success(self, key: str) -> None:
         self._keys.pop(key, None)
 
-    def retry_early(self, now: float) -> bool:
+    def retry_all_keys_early(self, now: float) -> bool:
         """Make each key due as soon as the limit on repeated uploads allows, and return whether all keys are due now.
 
         The backoff for their later failures is not reset.
@@ -86,6 +86,6 @@ class RetrySchedule:
     def _next_upload_allowed_at(self, failures: _KeyFailures) -> float:
         return failures.uploaded_at[0] + sum(_UPLOAD_PAUSES) * self._backoff.longest_s
 
-    def _failures_of(self, waiting: BacklogEntry) -> _KeyFailures | None:
+    def _failures_of_key(self, waiting: BacklogEntry) -> _KeyFailures | None:
         failures = self._keys.get(waiting.key)
         return failures if failures is not None and failures.revision == waiting.revision else None

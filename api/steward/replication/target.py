@@ -80,7 +80,7 @@ def check_id_length(text: str) -> str:
     return text
 
 
-class _Client(TargetClient):
+class _InterruptibleTargetClient(TargetClient):
     def __init__(self, target: Target, destination: Destination) -> None:
         super().__init__(target, destination)
         self._timeout_s, self._attempts = CONNECTION_TIMEOUT_S, 1
@@ -98,7 +98,7 @@ class _Client(TargetClient):
         return super().sign(method, target, headers)
 
 
-class _Pipe:
+class _RequestBodyPipe:
     """Passes a request body from a trio task to the client's thread. `left_bytes` is how much the task has yet to
     write."""
 
@@ -159,10 +159,10 @@ class RemoteTarget:
         self._is_reached = False
         self._resume_at = -math.inf
         self._destination = destination
-        self._idle: list[tuple[float, _Client]] = []
+        self._idle: list[tuple[float, _InterruptibleTargetClient]] = []
         self._threads = trio.CapacityLimiter(math.inf)  # unlimited, because `slots` limits the threads per target
         self._pace, self._fraction = pace or BandwidthLimiter(), fraction
-        self._in_flight: dict[trio.Event, _Pipe | None] = {}
+        self._in_flight: dict[trio.Event, _RequestBodyPipe | None] = {}
 
     def stop(self) -> None:
         """Stop starting requests and sending bodies. The affected tasks block until they are cancelled."""
@@ -239,22 +239,22 @@ class RemoteTarget:
             return await self.run(
                 lambda one: one.call_for_headers(method, path, body=lambda: io.BytesIO(data), **options)
             )
-        pipe = _Pipe(size or 0)
+        pipe = _RequestBodyPipe(size or 0)
         async with open_unwrapping_nursery() as nursery:
-            nursery.start_soon(self._fill_pipe, pipe, body)
+            nursery.start_soon(self._write_body_to_pipe, pipe, body)
             received = await self.run(
                 lambda client: client.call_for_headers(method, path, body=lambda: pipe, **options), pipe
             )
             nursery.cancel_scope.cancel()
         return received
 
-    async def run[T](self, call: Callable[[S3Client], T], pipe: _Pipe | None = None) -> T:
+    async def run[T](self, call: Callable[[S3Client], T], pipe: _RequestBodyPipe | None = None) -> T:
         """Call a function with a pooled S3 client in a thread, and return its result. The function may read a body from
         `pipe`."""
         await self._wait_while_throttled()
         if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
             self.close()
-        client = self._idle.pop()[1] if self._idle else _Client(self.target, self._destination)
+        client = self._idle.pop()[1] if self._idle else _InterruptibleTargetClient(self.target, self._destination)
 
         def in_thread() -> T:
             try:
@@ -294,7 +294,7 @@ class RemoteTarget:
         while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - `_resume_at` may change during the sleep
             await trio.sleep_until(self._resume_at)
 
-    async def _fill_pipe(self, pipe: _Pipe, body: Body) -> None:
+    async def _write_body_to_pipe(self, pipe: _RequestBodyPipe, body: Body) -> None:
         rate = self.target.bytes_per_s or math.inf
         # Choose the step size so that each connection sends about once a second.
         step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL_KEYS_MAX)))

@@ -16,24 +16,29 @@ from api.client.s3 import S3Client
 from api.client.s3_writes import (
     lock_from_headers,
     put_object_subresource,
-    strengthen_lock,
+    strengthen_object_lock,
     tagging_document,
 )
 from api.core.access.call import Call
 from api.core.operations.object_reads import ObjectReads
-from api.protocols.s3.formats.replication import REPLICA, format_origin
+from api.protocols.s3.formats.replication import REPLICA, format_version_origin
 from api.runtime.http.version_ids import NULL_VERSION_ID
-from api.steward.replication.comparison import changed_headers, find_differences, lock_satisfies, read_replica_tags
+from api.steward.replication.comparison import (
+    changed_headers,
+    find_replica_differences,
+    read_replica_tags,
+    replica_lock_is_sufficient,
+)
 from api.steward.replication.description import ORIGIN_METADATA_HEADER, content_type_and_metadata_names
 from api.steward.replication.feature_trials import (
-    check_key_supported,
+    check_object_key_supported,
     enforces_if_none_match,
     loss_not_allowed_error,
-    target_preserves,
+    target_preserves_property,
     why_lock_unsupported,
     why_tags_unsupported,
 )
-from api.steward.replication.replica import Replica, reported_revision, version_id_from_headers
+from api.steward.replication.replica import Replica, revision_reported_by_target, version_id_from_headers
 from api.steward.replication.target import RemoteTarget
 from api.steward.replication.writer import ReplicaWriter
 from cluster.errors import Refused, Unavailable, suppress_refused
@@ -76,7 +81,7 @@ class Transfer:
     ) -> None:
         key, found, self.delivery = replica.key, replica.found, replica.delivery
         self._writer = ReplicaWriter(
-            remote, reads, new_call, self._record_upload, key, found, route, self.delivery.upload_id
+            remote, reads, new_call, self._record_multipart_upload_id, key, found, route, self.delivery.upload_id
         )
         self._remote = remote
         self._record_progress = record_progress
@@ -103,28 +108,29 @@ class Transfer:
         """
         if self._version.encryption is not None and self._version.encryption.mode == "customer":
             return Delivery(self.delivery.link, "failed")  # only the client has the SSE-C key
-        await check_key_supported(self._remote, self._key)
+        await check_object_key_supported(self._remote, self._key)
         if self.delivery.version_id or self.delivery.purpose == "change":
-            return await self._replicate_change()
+            return await self._update_existing_replica()
         if (created := await self._maybe_write_without_head()) is not None:
             return created
         needs_head = not self._is_trilith or self._version.size > _HEAD_FIRST_ABOVE_BYTES or self._replica.was_restored
         current = await self._replica.head() if needs_head else None
         self._remote.new_keys = self._remote.new_keys + 1 if current is None else 0
-        if needs_head and (settled := await self._resolve_without_write(current)) is not None:
+        if needs_head and (settled := await self._final_state_if_no_write_needed(current)) is not None:
             return settled
         try:
             written = await self._writer.write(self._replica, current)
         except Refused as error:
             if error.code == "ReplicaSuperseded":
                 return (
-                    await self._resolve_without_write(await self._replica.head()) or await self._abort_as_superseded()
+                    await self._final_state_if_no_write_needed(await self._replica.head())
+                    or await self._abort_as_superseded()
                 )
             if http_status_of(error) == "412":
                 raise Unavailable("TargetChanged", "the object at the target was changed concurrently") from error
             raise
         delivery = await self._confirm_write(written)
-        if self._remote.enforces_if_none_match is None and self._is_likely_new:
+        if self._remote.enforces_if_none_match is None and self._is_key_likely_new_at_target:
             # Keeps concurrent transfers from repeating the test of If-None-Match.
             self._remote.enforces_if_none_match = False
             self._remote.enforces_if_none_match = await enforces_if_none_match(self._remote, self._key)
@@ -132,7 +138,7 @@ class Transfer:
 
     # ---- checking the target's existing objects
 
-    async def _replicate_change(self) -> Delivery | None:
+    async def _update_existing_replica(self) -> Delivery | None:
         """Update the existing replica after a change to its version. Returns the new state, or None if a new replica is
         needed."""
         replica, version = self._replica, self._version
@@ -142,12 +148,12 @@ class Transfer:
             may_be_newly_encrypted = (
                 version.encryption and not version.origin.source and self.delivery.state == "pending"
             )
-            if not may_be_newly_encrypted or "encryption" not in await find_differences(
+            if not may_be_newly_encrypted or "encryption" not in await find_replica_differences(
                 self._remote, self._key, version, version_id_from_headers(replica_headers), replica_headers
             ):
                 return await self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
         await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
-        if await replica.is_retained_by_target() and not await replica.is_target_ahead(await replica.head()):
+        if await replica.is_retained_by_target() and not await replica.target_has_newer_object(await replica.head()):
             return None
         return await (
             self._abort_as_superseded()
@@ -155,7 +161,7 @@ class Transfer:
             else self._update_tags_and_lock(version_id_from_headers(replica_headers), replica_headers)
         )
 
-    async def _resolve_without_write(self, current: Message | None) -> Delivery | None:
+    async def _final_state_if_no_write_needed(self, current: Message | None) -> Delivery | None:
         """Return the version's final state if the target's current object makes a write unnecessary, otherwise None."""
         if current is None:
             if self._replica.is_marker:
@@ -163,7 +169,7 @@ class Transfer:
             return Delivery(self.delivery.link, "completed", NULL_VERSION_ID) if self._replica.is_marker else None
         if self._replica.identifies_this_source_version(current):
             return await self._update_tags_and_lock(version_id_from_headers(current), current)
-        if self._replica.is_superseded_by(current) or await self._replica.head_original() is not None:
+        if self._replica.is_superseded_by(current) or await self._replica.head_original_at_target() is not None:
             return await self._abort_as_superseded()
         if await self._replica.would_destroy_newer_object(current):
             message = "the target has the only copy of an object that is newer than this cluster's backup"
@@ -171,13 +177,13 @@ class Transfer:
         return None
 
     async def _abort_as_superseded(self) -> Delivery:
-        await self._writer.abort()
+        await self._writer.abort_multipart_upload()
         return Delivery(self.delivery.link, "superseded")
 
     # ---- writing
 
     @property
-    def _is_likely_new(self) -> bool:
+    def _is_key_likely_new_at_target(self) -> bool:
         """Whether the key is probably new at the target, so that a HEAD before the write would cost more than it
         saves."""
         is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _SKIP_HEAD_BYTES_MAX
@@ -187,7 +193,7 @@ class Transfer:
     async def _maybe_write_without_head(self) -> Delivery | None:
         """Write without a HEAD, on the condition that the key does not exist at the target. Returns None if nothing was
         written."""
-        if not (self._remote.enforces_if_none_match and self._is_likely_new):
+        if not (self._remote.enforces_if_none_match and self._is_key_likely_new_at_target):
             return None
         try:
             written = await self._writer.write(self._replica, None)
@@ -198,7 +204,7 @@ class Transfer:
             return None
         return await self._confirm_write(written)
 
-    async def _record_upload(self, upload_id: str) -> None:
+    async def _record_multipart_upload_id(self, upload_id: str) -> None:
         self.delivery = replace(self.delivery, state="pending", upload_id=upload_id)
         await self._record_progress(self.delivery)
 
@@ -213,7 +219,7 @@ class Transfer:
             return Delivery(self.delivery.link, "completed", version_id, revision=self._writer.revision)
         replica_headers = await self._replica.head(version_id or "")
         if self._is_trilith:
-            return await self._resolve_without_write(replica_headers) or Delivery(
+            return await self._final_state_if_no_write_needed(replica_headers) or Delivery(
                 self.delivery.link, "completed", NULL_VERSION_ID
             )
         if replica_headers is None:
@@ -235,29 +241,31 @@ class Transfer:
         remote, key, tags, lock = self._remote, self._key, self._version.tags, self._version.lock or Lock()
         self.delivery = replace(self.delivery, version_id=version_id, upload_id="")
         current_lock, target_tags = lock_from_headers(replica_headers), await read_replica_tags(remote, key, version_id)
-        if not lock_satisfies(current_lock, lock) and await target_preserves("lock", why_lock_unsupported, remote, key):
-            await self._send_change(
-                lambda client, marks: strengthen_lock(
+        if not replica_lock_is_sufficient(current_lock, lock) and await target_preserves_property(
+            "lock", why_lock_unsupported, remote, key
+        ):
+            await self._send_tag_or_lock_change(
+                lambda client, marks: strengthen_object_lock(
                     client, self._replica.path, remote.version_query(version_id), current_lock, lock, marks
                 )
             )
-        if target_tags != tags and await target_preserves("tags", why_tags_unsupported, remote, key):
+        if target_tags != tags and await target_preserves_property("tags", why_tags_unsupported, remote, key):
             query, document = {"tagging": "", **remote.version_query(version_id)}, tagging_document(tags)
             # An access key that may neither read nor write tags cannot have left any tags to remove.
             with nullcontext() if tags or target_tags else suppress_refused("AccessDenied"):
-                await self._send_change(
+                await self._send_tag_or_lock_change(
                     lambda client, marks: put_object_subresource(client, self._replica.path, query, document, marks)
                 )
         return await self._verify_replica(version_id, await self._replica.head(version_id) or replica_headers)
 
-    async def _send_change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
+    async def _send_tag_or_lock_change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
         """Send a change of tags or lock, with the headers that stop another Trilith from replicating it back.
 
         A Trilith below level 4 refuses these headers. It replicates back only changes to versions that originated
         there, so only those changes must wait for its upgrade.
         """
         if self._is_trilith:
-            marks = {REPLICA: format_origin(replace(self._replica.origin, revision=self._version.revision))}
+            marks = {REPLICA: format_version_origin(replace(self._replica.origin, revision=self._version.revision))}
             with suppress_refused("InvalidArgument", "NotImplemented"):
                 await self._remote.run(lambda client: request(client, marks))
                 return
@@ -274,7 +282,7 @@ class Transfer:
         Raises Refused (TargetLacks) if they differ. The replica's id is recorded even then, so a retry uploads nothing.
         """
         self.delivery = replace(self.delivery, version_id=version_id, upload_id="")
-        match await find_differences(self._remote, self._key, self._version, version_id, replica_headers):
+        match await find_replica_differences(self._remote, self._key, self._version, version_id, replica_headers):
             case ["size", *_]:
                 sizes = f"{replica_headers['content-length'][:20]} bytes instead of {self._version.size}"
                 raise Refused("TargetLacks", f"the target does not keep the content: the replica has {sizes}")
@@ -285,4 +293,6 @@ class Transfer:
                     else f"its {loss}"
                 )
                 raise loss_not_allowed_error(self._remote.target, loss, f"the replica differs in {what}")
-        return Delivery(self.delivery.link, "completed", version_id, revision=reported_revision(replica_headers))
+        return Delivery(
+            self.delivery.link, "completed", version_id, revision=revision_reported_by_target(replica_headers)
+        )

@@ -20,8 +20,8 @@ from api.runtime.http.content_check import CHECK_CONTENT, UNREADABLE
 from api.runtime.http.ranges import Span
 from api.runtime.http.version_ids import version_id_of
 from api.runtime.workers.throttle import BandwidthLimiter
-from api.steward.replication.comparison import find_differences
-from api.steward.replication.feature_trials import check_key_supported
+from api.steward.replication.comparison import find_replica_differences
+from api.steward.replication.feature_trials import check_object_key_supported
 from api.steward.replication.replica import Replica, version_id_from_headers
 from api.steward.replication.source import SourceCluster
 from api.steward.replication.target import RemoteTarget
@@ -39,7 +39,7 @@ from metaraft.protocol.replication import (
     ReplicationRoute,
     Verification,
     VerificationCursor,
-    matching_route,
+    matching_replication_rule,
 )
 
 STEP_ITEMS_MAX = 100
@@ -158,25 +158,25 @@ class Verifier:
                 return
             replica = Replica(self._cluster, self._remote, self._link.link_id, one.key, found)
             if self._should_be_replicated(replica):
-                finding = await self._difference_if_unsent(replica) or await self._compare_with_retries(
+                finding = await self._difference_for_unsent_version(replica) or await self._compare_with_retries(
                     replica, reads=job.reads
                 )
                 results.append((one, finding if finding is not None and await replica.is_source_unchanged() else None))
 
     def _should_be_replicated(self, replica: Replica) -> bool:
         version = replica.found.version
-        route = matching_route(self._requested_routes, self._link.target, replica.key, version.tags)
+        route = matching_replication_rule(self._requested_routes, self._link.target, replica.key, version.tags)
         if route is None or (version.encryption_mode == "kms" and not route.kms):
             return False
         if version.delivery_on_link(self._link.link_id) is not None:
             return True
         return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
 
-    async def _difference_if_unsent(self, replica: Replica) -> _ReplicaDifference | None:
+    async def _difference_for_unsent_version(self, replica: Replica) -> _ReplicaDifference | None:
         """Return the difference to report for a version that is excluded from replication or still in the backlog,
         otherwise None."""
         version, link = replica.found.version, self._link
-        route = matching_route(self._routes, link.target, replica.key, version.tags)
+        route = matching_replication_rule(self._routes, link.target, replica.key, version.tags)
         if version.encryption_mode == "customer":
             return _ReplicaDifference("left_out", "SSE-C")
         if version.encryption_mode == "kms" and route is not None and not route.kms and not replica.delivery.version_id:
@@ -192,7 +192,7 @@ class Verifier:
         attempts = 0
         while True:
             try:
-                return await self._compare(replica, reads=reads)
+                return await self._compare_version_with_replica(replica, reads=reads)
             except TrilithError as error:
                 if isinstance(error, Refused) or (attempts := attempts + 1) == _ATTEMPTS:
                     return _ReplicaDifference("unreadable", f"{error.code}: {error.message}")
@@ -200,42 +200,50 @@ class Verifier:
                     raise Refused("LinkChanged", "the target cannot be used") from error
             await trio.sleep(attempts * self._cluster.timings.reconnect_s)
 
-    async def _compare(self, replica: Replica, *, reads: bool) -> _ReplicaDifference | None:
-        await check_key_supported(self._remote, replica.key)
-        finding = await (self._compare_current if replica.found.current else self._compare_noncurrent)(replica, reads)
-        if finding is not None and not finding.replica_id and await replica.is_target_ahead(await replica.head()):
+    async def _compare_version_with_replica(self, replica: Replica, *, reads: bool) -> _ReplicaDifference | None:
+        await check_object_key_supported(self._remote, replica.key)
+        finding = await (self._compare_current_version if replica.found.current else self._compare_noncurrent_version)(
+            replica, reads
+        )
+        if (
+            finding is not None
+            and not finding.replica_id
+            and await replica.target_has_newer_object(await replica.head())
+        ):
             return _ReplicaDifference("newer")  # a repair would hide or destroy the target's newer object
         return finding
 
-    async def _compare_current(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
+    async def _compare_current_version(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
         replica_headers = await replica.head(headers=CHECK_CONTENT)
         if replica.is_marker:
             return None if replica_headers is None else _ReplicaDifference("not_deleted")
         if replica_headers is None:
             return _ReplicaDifference("missing")
-        if not replica.matches(replica_headers):
+        if not replica.matches_target_object(replica_headers):
             return _ReplicaDifference("differs", "a different object is current at the target")
-        return await self._compare_with_headers(replica, replica_headers, reads)
+        return await self._compare_with_replica_headers(replica, replica_headers, reads)
 
-    async def _compare_noncurrent(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
+    async def _compare_noncurrent_version(self, replica: Replica, reads: bool) -> _ReplicaDifference | None:
         if replica.is_marker:  # a noncurrent delete marker has no effect
             return None
         if (replica_headers := await replica.find(CHECK_CONTENT)) is not None:
-            return await self._compare_with_headers(replica, replica_headers, reads)
+            return await self._compare_with_replica_headers(replica, replica_headers, reads)
         if not await replica.is_retained_by_target():
             return None
         if (
             not replica.delivery.version_id
             and (replica_headers := await replica.search_versions(CHECK_CONTENT)) is not None
         ):
-            return await self._compare_with_headers(replica, replica_headers, reads)
+            return await self._compare_with_replica_headers(replica, replica_headers, reads)
         return _ReplicaDifference("missing")
 
-    async def _compare_with_headers(
+    async def _compare_with_replica_headers(
         self, replica: Replica, replica_headers: Message, reads: bool
     ) -> _ReplicaDifference | None:
         version, version_id = replica.found.version, version_id_from_headers(replica_headers)
-        names: list[str] = [*await find_differences(self._remote, replica.key, version, version_id, replica_headers)]
+        names: list[str] = [
+            *await find_replica_differences(self._remote, replica.key, version, version_id, replica_headers)
+        ]
         etag = replica_headers.get("etag", "").strip('"')
         is_plain = version.encryption is None and "x-amz-server-side-encryption" not in replica_headers
         is_comparable = is_plain and not version.has_given_etag
@@ -263,7 +271,7 @@ class Verifier:
         if rate := self._remote.target.bytes_per_s:
             await self._pace.wait(size, rate)
         unlocked = await reads.decrypt_object_key(replica.found, replica.key, None, new_call())
-        here = await reads.digest(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
+        here = await reads.compute_range_digests(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
         return here.values["SHA256"] == await self._remote.run(digest_replica)
 
     # ---- checking the target's keys

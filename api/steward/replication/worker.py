@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from api.core.events.registry import read_targets
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.core.operations.object_reads import ObjectReads
-from api.core.operations.replication.states import read_links
+from api.core.operations.replication.states import read_replication_progress
 from api.runtime.workers.throttle import SharedBandwidthLimiter, throttled
-from api.runtime.workers.worker import Worker, record_error, record_iteration_completed
+from api.runtime.workers.worker import Worker, record_error, record_worker_loop_iteration
 from api.steward.replication.source import SourceCluster
 from cluster import import_lazily
 from cluster.config import Config
@@ -83,16 +83,16 @@ class _LinkManager:
         """Replicate until a metadata request fails. All transfers then stop, because another steward may take over."""
         try:
             async with open_unwrapping_nursery() as nursery:
-                nursery.start_soon(self._advance_scans)
+                nursery.start_soon(self._scan_for_existing_versions)
                 while True:
-                    await self._poll(nursery)
-                    record_iteration_completed()
+                    await self._poll_links(nursery)
+                    record_worker_loop_iteration()
                     is_quiet = trio.current_time() > self._changed_at + SLOW_POLLING_AFTER_S
                     pause_s = POLL_S if self._links else IDLE_POLL_S
                     await sleep_while_idle(pause_s / self._cluster.share.fraction if is_quiet else pause_s)
         finally:
             self._tasks.clear()
-            self._close_remotes(())
+            self._close_unused_target_clients(())
 
     async def finish(self) -> None:
         """Stop sending, and wait for the outstanding responses, up to the timeout of a connection to a target."""
@@ -103,13 +103,13 @@ class _LinkManager:
             with trio.move_on_at(began + remotes.CONNECTION_TIMEOUT_S):
                 await remote.wait_for_responses()
 
-    async def _poll(self, nursery: trio.Nursery) -> None:
+    async def _poll_links(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
         # Apply a fixed timeout: slow disk syncs extend the deadline of a read, but not the time for which this steward
         # owns its keys.
         with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
-            links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
+            links = {link.link_id: link for link, _ in (await read_replication_progress(cluster.meta)).links}
             targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
         if reading.cancelled_caught:
             raise Unavailable("DeadlineExceeded", "the metadata members respond too slowly for replication to continue")
@@ -125,24 +125,24 @@ class _LinkManager:
         for link_id in wanted.keys() - self._tasks.keys():
             self._tasks[link_id] = wanted[link_id], trio.CancelScope()
             nursery.start_soon(self._run_sender, links[link_id])
-        self._close_remotes({target for target, _ in self._tasks.values()})
+        self._close_unused_target_clients({target for target, _ in self._tasks.values()})
         self._polled.set()
         self._polled = trio.Event()
 
     async def _run_sender(self, link: Link) -> None:
         target, scope = self._tasks[link.link_id]
         with scope:
-            sender = senders.LinkSender(self._cluster, link, partial(self._get_remote, target))
-            await sender.run(partial(self._next_poll, link.link_id))
+            sender = senders.LinkSender(self._cluster, link, partial(self._get_target_client, target))
+            await sender.run(partial(self._wait_for_next_link_poll, link.link_id))
         del self._tasks[link.link_id]
 
-    async def _next_poll(self, link_id: int) -> Link:
+    async def _wait_for_next_link_poll(self, link_id: int) -> Link:
         while True:
             await self._polled.wait()
             if (link := self._links.get(link_id)) is not None:
                 return link
 
-    def _get_remote(self, target: Target) -> "remotes.RemoteTarget":
+    def _get_target_client(self, target: Target) -> "remotes.RemoteTarget":
         """Return the client for a target. All links to one target share its connections and its bandwidth limit.
 
         Raises Refused (NoClusterKey) if the target's credentials cannot be decrypted.
@@ -151,17 +151,17 @@ class _LinkManager:
             share = self._cluster.share
             pace = SharedBandwidthLimiter(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
             self._remotes[target] = remotes.RemoteTarget(
-                target, unseal_destination(target, self._sealer), pace, share.fraction
+                target, decrypt_target_destination(target, self._sealer), pace, share.fraction
             )
             if self._is_finishing:
                 self._remotes[target].stop()
         return self._remotes[target]
 
-    def _close_remotes(self, keep: Collection[Target]) -> None:
+    def _close_unused_target_clients(self, keep: Collection[Target]) -> None:
         for target in self._remotes.keys() - keep:
             self._remotes.pop(target).close()
 
-    async def _advance_scans(self) -> None:
+    async def _scan_for_existing_versions(self) -> None:
         """Run the scans for existing versions, and delete the backlogs of removed links, until cancelled."""
         while True:
             tended = filter(self._cluster.is_responsible_for, self._links.values())

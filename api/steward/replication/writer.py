@@ -26,14 +26,14 @@ from api.client.s3_writes import (
     list_stored_parts,
     md5_header,
     part_element,
-    unexpired_lock,
+    unexpired_object_lock,
 )
 from api.core.access.call import Call
 from api.core.encryption.cipher import ObjectKey
 from api.core.operations.object_reads import ObjectReads, open_as_stream
 from api.protocols.s3.formats.headers import REDIRECT
-from api.protocols.s3.formats.originals import ORIGINAL, original_header
-from api.protocols.s3.formats.replication import REPLICA, format_origin
+from api.protocols.s3.formats.originals import ORIGINAL, original_attributes_header
+from api.protocols.s3.formats.replication import REPLICA, format_version_origin
 from api.protocols.s3.protocol.checksums import checksum_elements, checksum_headers
 from api.runtime.http.digests import Digester
 from api.runtime.http.storage_classes import storage_class_headers
@@ -41,15 +41,15 @@ from api.runtime.http.version_ids import NULL_VERSION_ID, version_id_of
 from api.steward.replication import feature_trials
 from api.steward.replication.description import (
     ORIGIN_METADATA_HEADER,
-    Piece,
+    UploadPiece,
     choose_checksum_algorithm,
-    equal_pieces,
     origin_header_fits,
+    plan_upload_pieces,
     replica_request_headers,
-    upload_pieces,
+    to_equal_sized_pieces,
 )
-from api.steward.replication.feature_trials import is_unsupported, target_preserves
-from api.steward.replication.replica import Replica, reported_revision
+from api.steward.replication.feature_trials import is_unsupported_feature_error, target_preserves_property
+from api.steward.replication.replica import Replica, revision_reported_by_target
 from api.steward.replication.target import RemoteTarget, check_id_length
 from cluster.errors import Refused, TrilithError, suppress_refused
 from cluster.limits import UPLOAD_PARTS_MAX
@@ -87,7 +87,7 @@ class ReplicaWriter:
     has_lost_parts: bool = False
     aborted: int = 0
     revision: int = 0
-    """The revision that the target reported for the written replica (`reported_revision`)."""
+    """The revision that the target reported for the written replica (`revision_reported_by_target`)."""
     _object_key: ObjectKey | None = None
 
     async def write(self, replica: Replica, current: Message | None) -> str | None:
@@ -98,23 +98,23 @@ class ReplicaWriter:
         """
         remote, version, origin = self.remote, self.found.version, replica.origin
         if remote.is_trilith:
-            guard = marks = {REPLICA: format_origin(origin)}
+            guard = marks = {REPLICA: format_version_origin(origin)}
             if remote.keeps_source_ids_and_dates:
                 is_sent_again = replica.delivery.origin is not None
-                guard = marks | original_header(
+                guard = marks | original_attributes_header(
                     OriginalAttributes(version_id_of(version), version.created_ms, version.etag, is_sent_again)
                 )
         else:
             guard = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
-            marks = {ORIGIN_METADATA_HEADER: format_origin(origin)} if origin_header_fits(version) else {}
+            marks = {ORIGIN_METADATA_HEADER: format_version_origin(origin)} if origin_header_fits(version) else {}
         if isinstance(version.body, DeleteMarker):
-            response = await self._send_conditionally(
+            response = await self._send_conditional_request(
                 "DELETE", partial(remote.request, "DELETE", self._path, None), guard
             )
             return response.get("x-amz-version-id", NULL_VERSION_ID)
         headers = (
             replica_request_headers(
-                await self._without_unsupported_properties(), self.route, time.time() * 1000, raw=remote.is_trilith
+                await self._strip_unsupported_properties(), self.route, time.time() * 1000, raw=remote.is_trilith
             )
             | marks
         )
@@ -134,7 +134,7 @@ class ReplicaWriter:
                 remote.unsupported_features.add((_STORAGE_CLASS_HEADER, own_class))
         return await send(pieces, headers, guard)
 
-    async def abort(self) -> None:
+    async def abort_multipart_upload(self) -> None:
         """Abort the multipart upload at the target, if there is one."""
         if self.upload_id:
             self.aborted += 1
@@ -151,14 +151,14 @@ class ReplicaWriter:
     def _path(self) -> str:
         return s3_path(self.remote.target.bucket, self.key)
 
-    async def _without_unsupported_properties(self) -> Version:
+    async def _strip_unsupported_properties(self) -> Version:
         """Return the version without the properties that the target does not support and whose loss the operator
         allows."""
         remote, key, version = self.remote, self.key, self.found.version
 
         async def can_encrypt(mode: EncryptionMode) -> bool:
             kms_key = self.route.kms_key if mode == "kms" else ""
-            return await target_preserves(
+            return await target_preserves_property(
                 "encryption", feature_trials.why_encryption_unsupported, remote, key, mode, kms_key
             )
 
@@ -166,29 +166,33 @@ class ReplicaWriter:
         if own is not None and not await can_encrypt(own.mode):
             weaker = replace(own, mode="s3", context={})
             version = replace(version, encryption=weaker if await can_encrypt("s3") else None)
-        if version.tags and not await target_preserves("tags", feature_trials.why_tags_unsupported, remote, key):
+        if version.tags and not await target_preserves_property(
+            "tags", feature_trials.why_tags_unsupported, remote, key
+        ):
             version = replace(version, tags={})
-        is_locked = version.lock is not None and unexpired_lock(version.lock, time.time() * 1000) != Lock()
-        if is_locked and not await target_preserves("lock", feature_trials.why_lock_unsupported, remote, key):
+        is_locked = version.lock is not None and unexpired_object_lock(version.lock, time.time() * 1000) != Lock()
+        if is_locked and not await target_preserves_property("lock", feature_trials.why_lock_unsupported, remote, key):
             version = replace(version, lock=None)
-        if REDIRECT in version.headers and not await target_preserves(
+        if REDIRECT in version.headers and not await target_preserves_property(
             "headers", feature_trials.why_redirect_unsupported, remote, key
         ):
             version = replace(version, headers={name: one for name, one in version.headers.items() if name != REDIRECT})
         return version
 
-    async def _plan_upload_parts(self, *, keeps_small_parts: bool) -> list[Piece]:
+    async def _plan_upload_parts(self, *, keeps_small_parts: bool) -> list[UploadPiece]:
         unlocked = await self.reads.decrypt_object_key(self.found, self.key, None, self.new_call())
         self.found, self._object_key = unlocked.found, unlocked.key
         heads, _ = await self.reads.list_parts(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
         if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
-            await self.abort()  # an earlier attempt may have used different part boundaries
-        return upload_pieces(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
+            await self.abort_multipart_upload()  # an earlier attempt may have used different part boundaries
+        return plan_upload_pieces(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
 
     def _may_retry_without_feature(self, error: Refused) -> bool:
-        return not self.remote.is_trilith and is_unsupported(error) and error.code != "InvalidStorageClass"
+        return (
+            not self.remote.is_trilith and is_unsupported_feature_error(error) and error.code != "InvalidStorageClass"
+        )
 
-    async def _send_conditionally[T](
+    async def _send_conditional_request[T](
         self, method: str, send: Callable[[dict[str, str]], Awaitable[T]], guard: dict[str, str]
     ) -> T:
         """Send a bodiless request with the conditional headers in `guard`, or without them if the store refuses
@@ -206,7 +210,9 @@ class ReplicaWriter:
 
     # ---- single-request uploads
 
-    async def _put_in_one_request(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
+    async def _put_in_one_request(
+        self, pieces: list[UploadPiece], headers: dict[str, str], guard: dict[str, str]
+    ) -> str:
         lacks, algorithm = self.remote.unsupported_features, choose_checksum_algorithm(self.found.version, pieces)
         while True:
             sent, self.has_written = {*guard, algorithm} - lacks, True
@@ -219,7 +225,7 @@ class ReplicaWriter:
                 if not sent & lacks:
                     raise
             else:
-                self.revision = reported_revision(response)
+                self.revision = revision_reported_by_target(response)
                 return response.get("x-amz-version-id", NULL_VERSION_ID)
 
     async def _detect_unsupported_headers(self, algorithm: ChecksumAlgorithm | None) -> None:
@@ -240,10 +246,13 @@ class ReplicaWriter:
                 self.remote.unsupported_features.add(feature)
 
     async def _put_piece(
-        self, piece: Piece, algorithm: ChecksumAlgorithm | None, query: dict[str, str], headers: dict[str, str]
+        self, piece: UploadPiece, algorithm: ChecksumAlgorithm | None, query: dict[str, str], headers: dict[str, str]
     ) -> Message:
         span, key = piece.span, self._object_key
-        md5 = piece.md5 or (await self.reads.digest(self.found, span, ("MD5",), self.new_call(), key)).values["MD5"]
+        md5 = (
+            piece.md5
+            or (await self.reads.compute_range_digests(self.found, span, ("MD5",), self.new_call(), key)).values["MD5"]
+        )
         headers = headers | md5_header(md5)
         if algorithm is not None:
             headers.update(checksum_headers({algorithm: piece.checksums[algorithm]}, with_type=False))
@@ -253,9 +262,9 @@ class ReplicaWriter:
     # ---- multipart uploads
 
     async def _upload_multipart(
-        self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]
+        self, pieces: list[UploadPiece], headers: dict[str, str], guard: dict[str, str]
     ) -> str | None:
-        algorithm, equal = choose_checksum_algorithm(self.found.version, pieces), equal_pieces(pieces)
+        algorithm, equal = choose_checksum_algorithm(self.found.version, pieces), to_equal_sized_pieces(pieces)
         form = ("parts", algorithm, equal is pieces)
         is_simple = (
             self.upload_id.startswith(_SIMPLE_UPLOAD_PREFIX)
@@ -268,7 +277,7 @@ class ReplicaWriter:
             except Refused as error:
                 if not self._may_retry_without_feature(error) or (algorithm is None and equal is pieces):
                     raise
-            await self.abort()
+            await self.abort_multipart_upload()
         written = await self._run_multipart_upload(_SIMPLE_UPLOAD_PREFIX, equal, None, headers, guard)
         if not is_simple:
             self.remote.unsupported_features.add(form)
@@ -277,7 +286,7 @@ class ReplicaWriter:
     async def _run_multipart_upload(
         self,
         id_prefix: str,
-        pieces: list[Piece],
+        pieces: list[UploadPiece],
         algorithm: ChecksumAlgorithm | None,
         headers: dict[str, str],
         guard: dict[str, str],
@@ -285,7 +294,7 @@ class ReplicaWriter:
         if algorithm is not None:
             kind = self.found.version.checksums[algorithm].type
             headers = headers | {"x-amz-checksum-algorithm": algorithm, "x-amz-checksum-type": kind}
-        stored = await self._stored_parts()
+        stored = await self._list_uploaded_part_etags()
         if stored is None:
             begun = await self.remote.run(partial(begin_upload, path=self._path, headers=headers))
             self.upload_id = id_prefix + check_id_length(begun)
@@ -299,13 +308,13 @@ class ReplicaWriter:
         async def complete(sent: dict[str, str]) -> Message:
             return await self.remote.run(lambda one: complete_upload(one, self._path, upload, parts, sent)[0].headers)
 
-        response, self.upload_id = await self._send_conditionally("POST", complete, guard), ""
-        self.revision = reported_revision(response)
+        response, self.upload_id = await self._send_conditional_request("POST", complete, guard), ""
+        self.revision = revision_reported_by_target(response)
         # The caller must inspect the replica if the upload was resumed, because it has the tags and the lock from when
         # it began. The same holds for a slow completion, which returns no version id.
         return response.get("x-amz-version-id") if stored is None else None
 
-    async def _stored_parts(self) -> dict[int, str] | None:
+    async def _list_uploaded_part_etags(self) -> dict[int, str] | None:
         """Return the ETags of the parts that an earlier attempt uploaded, by part number, or None if there is no such
         upload."""
         if not (upload := self.upload_id.removeprefix(_SIMPLE_UPLOAD_PREFIX)):
@@ -319,7 +328,9 @@ class ReplicaWriter:
             return None
         return {number: etag for number, etag, _ in parts}
 
-    async def _put_parts(self, pieces: list[Piece], algorithm: ChecksumAlgorithm | None, upload: str) -> dict[int, str]:
+    async def _put_parts(
+        self, pieces: list[UploadPiece], algorithm: ChecksumAlgorithm | None, upload: str
+    ) -> dict[int, str]:
         """Upload parts in parallel, and return their ETags by part number. After an error, the parts in flight still
         finish."""
         left, etags, errors = pieces[::-1], dict[int, str](), list[TrilithError]()

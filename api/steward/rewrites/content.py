@@ -16,9 +16,9 @@ from api.core.data.reader import Reader
 from api.core.data.writer import Writer
 from api.core.encryption.choice import resolve_encryption
 from api.core.encryption.cipher import ObjectKey
-from api.core.kms.object_keys import NewKey, ObjectKeys
+from api.core.kms.object_keys import NewObjectKey, ObjectKeys
 from api.runtime.http.digests import ExpectedDigests
-from api.runtime.workers.worker import record_progress
+from api.runtime.workers.worker import record_step_progress
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import Timings
@@ -44,11 +44,11 @@ class RewriteContent(Protocol):
     exits without an error.
     """
 
-    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewObjectKey, bool]:
         """Return a data key for encrypting an object under the bucket's encryption settings. Also return whether it is
         the key `drafted`, which an earlier attempt at the rewrite has stored. Raises Unavailable."""
 
-    async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
+    async def unwrap_object_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
         """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable), Corrupt and
         Unavailable."""
 
@@ -58,7 +58,7 @@ class RewriteContent(Protocol):
         """Store a part in new chunks, compressed if the bucket is configured so, and encrypted with `key`. A part that
         is already encrypted must use that same key."""
 
-    def store_under_scheme(
+    def store_chunk_under_scheme(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AbstractAsyncContextManager[PendingChunks]:
         """Store the entire chunk that a reference points to under another redundancy scheme. The chunk keeps its id."""
@@ -77,35 +77,35 @@ class StoredContent:
         self._keys = keys
         self._timings = timings
 
-    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+    async def new_object_key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewObjectKey, bool]:
         """Return a data key for encrypting an object under the bucket's encryption settings. Also return whether it is
         the key `drafted`, which an earlier attempt at the rewrite has stored.
 
         The object's digests are left unencrypted, because the version keeps its ETag.
         """
-        call, name = self._steward_call(), (bucket.name, key)
+        call, name = self._new_call_context(), (bucket.name, key)
         choice, kept = resolve_encryption(None, bucket), None
         if choice is None:
             raise Refused("NotQueued", "encryption has been turned off for the bucket")
         if drafted is not None:
             # The named encryption key that the earlier rewrite attempt used may have been rotated or removed since.
             with suppress(Refused, Corrupt):
-                kept = await self._keys.unwrap_pending_key(drafted, name, call)
+                kept = await self._keys.unwrap_key_of_pending_encryption(drafted, name, call)
         try:
             return await self._keys.create_key(choice, name, call, kept or ObjectKey()), kept is not None
         except (Refused, Corrupt) as error:
             raise Unavailable(error.code, error.message) from error
 
-    async def open_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
+    async def unwrap_object_key(self, bucket: Bucket, key: str, version: Version) -> ObjectKey:
         """Unwrap and return the object key of an encrypted version. Raises Refused (KeyUnusable) if that is refused."""
         try:
-            opened = await self._keys.unwrap_version_key(version, (bucket.name, key), None, self._steward_call())
+            opened = await self._keys.unwrap_version_key(version, (bucket.name, key), None, self._new_call_context())
         except Refused as error:
             raise Refused("KeyUnusable", error.message) from error
         assert opened is not None, "an encrypted version must have an object key"
         return opened
 
-    def _steward_call(self) -> Call:
+    def _new_call_context(self) -> Call:
         return Call(_STEWARD, trio.current_time() + self._timings.metadata_deadline_s, "")
 
     @asynccontextmanager
@@ -134,7 +134,7 @@ class StoredContent:
             stored.mark_committed()
 
     @asynccontextmanager
-    async def store_under_scheme(
+    async def store_chunk_under_scheme(
         self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
     ) -> AsyncIterator[PendingChunks]:
         """Read a chunk and store the same bytes under another redundancy scheme. Yield the pending chunks."""
@@ -163,7 +163,7 @@ class StoredContent:
     async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
         """Check that a chunk is readable, by reading one verified block of it."""
         async with self._open_part(bucket, _raw_chunk_part(chunk, scheme, 1)):
-            record_progress()
+            record_step_progress()
 
     def _open_part(
         self, bucket: Bucket, part: Part, key: ObjectKey | None = None
@@ -185,8 +185,8 @@ def _reseal_part(key: ObjectKey, number: int, old: Part, new: Part) -> Part:
 
     Raises Corrupt if the old part's seal was made for another part number.
     """
-    before, after = (key.open_part(number, part.size, part.chunks, part.seal) for part in (old, new))
-    return replace(new, seal=key.seal_part(number, new.size, new.chunks, before._replace(key=after.key)))
+    before, after = (key.decrypt_part_secret(number, part.size, part.chunks, part.seal) for part in (old, new))
+    return replace(new, seal=key.encrypt_part_secret(number, new.size, new.chunks, before._replace(key=after.key)))
 
 
 class _RateLimitedIterator:

@@ -3,7 +3,7 @@
 The old files of a version stay until garbage collection deletes them, so a rewrite uses space before it frees any.
 """
 
-from api.core.data.layout import responding_capacity
+from api.core.data.layout import capacity_of_responding_disks
 from api.core.data.nodes import Nodes
 from api.runtime.workers.throttle import BandwidthLimiter
 from cluster.config import Config
@@ -39,7 +39,7 @@ class RewriteAdmission:
         """
         disks = (await self._nodes.space.read()).disks
         taking = {disk.disk_id for disk in writable_disks(disks, scheme.pool)}
-        up = taking & {node.disk_id for node in self._nodes.responding()}
+        up = taking & {node.disk_id for node in self._nodes.responding_daemons()}
         suffice = (
             Zones.from_disks(disks).can_store_stripe(scheme, up)
             if isinstance(scheme, ErasureCoded)
@@ -48,7 +48,10 @@ class RewriteAdmission:
         if up != taking and not suffice:
             down = plural(len(taking - up), "disk")
             raise Unavailable("DisksDown", f"with {down} down, the rewritten data would lack redundancy")
-        needed, capacity = estimated_disk_bytes(scheme, content_bytes), responding_capacity(self._nodes, taking)
+        needed, capacity = (
+            estimated_disk_bytes(scheme, content_bytes),
+            capacity_of_responding_disks(self._nodes, taking),
+        )
         if capacity.bytes_total and needed > FREE_SHARE * capacity.bytes_free:
             raise Refused("NoRoom", f"rewriting the object needs {needed} bytes, which is over half of the free space")
 
@@ -58,6 +61,6 @@ class RewriteAdmission:
         pool = Zones.from_disks((await self._nodes.space.read()).disks).pool_disk_ids(scheme.pool)
         bytes_per_s = float(self._config.limits.rewrite_bytes_per_s(len(pool)))
         if any(node.nearly_full for node in self._nodes.status() if node.disk_id in pool):
-            share = GARBAGE_SHARE * responding_capacity(self._nodes, pool).bytes_free
+            share = GARBAGE_SHARE * capacity_of_responding_disks(self._nodes, pool).bytes_free
             bytes_per_s = min(bytes_per_s, max(share, content_bytes) / self._config.timings.horizon_full_s)
         await self._pace.wait(estimated_disk_bytes(scheme, content_bytes), bytes_per_s)

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from api.core.data.pending_chunks import PendingChunks
 from api.core.encryption.cipher import ObjectKey, PartWriteAttempt
-from api.core.kms.object_keys import NewKey
+from api.core.kms.object_keys import NewObjectKey
 from api.steward.rewrites.content import RewriteContent
 from api.steward.rewrites.free_space import RewriteAdmission
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -31,7 +31,7 @@ from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Inline, Par
 from metaraft.protocol.queries.named_keys import GetNamedKey
 from metaraft.protocol.queries.objects import GetParts
 from metaraft.protocol.queries.rewrites import GetQueuedVersion, ListedRewrite
-from metaraft.protocol.rewrites import RewriteDraft, locked_unencrypted_message, part_sizes, storage_goal
+from metaraft.protocol.rewrites import RewriteDraft, locked_unencrypted_message, part_sizes, target_storage_format
 
 type _Visit = Callable[[int, Part], Awaitable[None]]
 
@@ -55,7 +55,7 @@ class Rewriter:
         found = await self.meta.read(GetQueuedVersion(bucket, listed.key, listed.revision))
         # The queued target format must still match the bucket's settings, because the writer compresses by these
         # settings.
-        if storage_goal(found.bucket, found.version) != listed.queued.goal:
+        if target_storage_format(found.bucket, found.version) != listed.queued.goal:
             raise Refused(
                 "NotQueued", "the bucket's settings have changed since the object version was queued for a rewrite"
             )
@@ -73,7 +73,7 @@ class _RewriteAttempt:
         self._listed = listed
         self._goal = listed.queued.goal
         self._name = os.urandom(ATTEMPT_ID_BYTES)
-        self._key: NewKey | None = None
+        self._key: NewObjectKey | None = None
         self._object_key: ObjectKey | None = None
 
     async def run(self) -> None:
@@ -84,7 +84,7 @@ class _RewriteAttempt:
             self._key, is_kept = await self._content.new_object_key(self._bucket, self._listed.key, drafted)
             self._object_key, draft = self._key.key, draft if is_kept else None
         elif self._goal.needs_new_chunks and version.encryption is not None:
-            self._object_key = await self._content.open_key(self._bucket, self._listed.key, version)
+            self._object_key = await self._content.unwrap_object_key(self._bucket, self._listed.key, version)
         left = [number for number, _ in sizes]
         if draft is not None and await self._are_staged_parts_readable(draft, left[: draft.parts]):
             self._name, left = draft.attempt, left[draft.parts :]
@@ -158,7 +158,7 @@ class _RewriteAttempt:
         else:
             for start, ref in enumerate(source.chunks):
                 await admission.wait_for_rate_limit(scheme, ref.chunk_bytes)
-                async with self._content.store_under_scheme(self._bucket, source.scheme, ref, scheme) as pending:
+                async with self._content.store_chunk_under_scheme(self._bucket, source.scheme, ref, scheme) as pending:
                     await self._stage_references(replace(command, start=start), (ref,), pending)
 
     async def _stage_references(
@@ -167,14 +167,14 @@ class _RewriteAttempt:
         """Add chunk references to the version's unfinished new content in the metadata, starting at `command.start`. If
         the disks' acknowledgements have expired, renew them and retry once."""
         try:
-            await self._stage_batches(command, references, pending)
+            await self._stage_references_in_batches(command, references, pending)
         except Unavailable as error:
             if error.code != "PutAgain" or pending is None:
                 raise
-            await pending.renew_after_refusal()
-            await self._stage_batches(command, references, pending)
+            await pending.renew_chunks_after_refused_commit()
+            await self._stage_references_in_batches(command, references, pending)
 
-    async def _stage_batches(
+    async def _stage_references_in_batches(
         self, command: StagePart, references: Sequence[ChunkRef], pending: PendingChunks | None
     ) -> None:
         stored = {} if pending is None else {chunk.chunk_id: chunk for chunk in pending.prepare_commit()}

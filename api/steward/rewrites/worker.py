@@ -88,10 +88,10 @@ class _RetrySchedule:
 
     def postpone(self) -> None:
         self.failures += 1
-        self.due = trio.current_time() + Backoff(POLL_S, self.pause_s_max).delay_after(self.failures)
+        self.due = trio.current_time() + Backoff(POLL_S, self.pause_s_max).delay_after_failures(self.failures)
 
 
-class _QueuePass:
+class _RewriteQueuePass:
     """The state of one pass through a bucket's rewrite queue.
 
     `with_failed` says whether this pass includes the versions that have failed before. `has_found` says whether it has
@@ -112,7 +112,7 @@ class _RewriteWorker:
         self._share = share
         self._rewriter = rewriter
         self._meta = rewriter.meta
-        self._passes: dict[str, _QueuePass] = {}
+        self._passes: dict[str, _RewriteQueuePass] = {}
         self._done = 0
 
     async def step(self) -> float:
@@ -123,7 +123,7 @@ class _RewriteWorker:
         if self._done and not buckets:
             _log.info("versions_rewritten", versions=self._done)
             self._done = 0
-        self._passes = {name: self._passes.get(name) or _QueuePass() for name in buckets}
+        self._passes = {name: self._passes.get(name) or _RewriteQueuePass() for name in buckets}
         done, goes_on = self._done, False
         for name, progress in buckets.items():
             with suppress_refused("NoSuchBucket"):
@@ -132,7 +132,7 @@ class _RewriteWorker:
             return POLL_S / self._share.fraction
         return 0.0 if goes_on or self._done > done else POLL_S
 
-    async def _process_next_page(self, bucket: str, progress: RewriteProgress, queue_pass: _QueuePass) -> bool:
+    async def _process_next_page(self, bucket: str, progress: RewriteProgress, queue_pass: _RewriteQueuePass) -> bool:
         """Try to rewrite the next page of a bucket's queue. Return whether the pass should continue immediately."""
         if not queue_pass.after_obstacle.is_due:
             return False
@@ -157,14 +157,16 @@ class _RewriteWorker:
                 queue_pass.after_obstacle.failures = 0
             # Clear the stored error that blocked the bucket's rewrites; otherwise only a successful rewrite would clear
             # it.
-            if is_clear and progress.obstacles.reason_for_share(self._share) != "":
+            if is_clear and progress.obstacles.reason_for_work_share(self._share) != "":
                 await self._meta.commit(RecordRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(queue_pass.cursor)
         await self._record_blocking_error(bucket, progress, queue_pass.obstacle)
         queue_pass.after_obstacle.postpone()
         return False
 
-    async def _rewrite_versions(self, bucket: str, versions: list[ListedRewrite], queue_pass: _QueuePass) -> None:
+    async def _rewrite_versions(
+        self, bucket: str, versions: list[ListedRewrite], queue_pass: _RewriteQueuePass
+    ) -> None:
         """Try to rewrite the versions concurrently, stopping at the first error that blocks the entire bucket."""
 
         async def work(waiting: Iterator[ListedRewrite]) -> None:
@@ -199,7 +201,7 @@ class _RewriteWorker:
     async def _record_blocking_error(self, bucket: str, progress: RewriteProgress, error: TrilithError) -> None:
         if error.code == "StaleSteward":
             raise error
-        if error.message != progress.obstacles.reason_for_share(self._share):
+        if error.message != progress.obstacles.reason_for_work_share(self._share):
             _log.warning("rewriting_waits", bucket=bucket, code=error.code, reason=error.message)
             await self._record_error(bucket, "", 0, error)
 

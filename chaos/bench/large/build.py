@@ -37,7 +37,7 @@ from chunkd.store.pack_format import (
 )
 from chunkd.store.pack_table import TABLE_ENTRY, Pack, PackTable, table_group_of_chunk
 from chunkd.store.pack_writer import PACK_RECORDS_MAX
-from chunkd.store.saved_table import save_table
+from chunkd.store.saved_table import save_pack_table
 from cluster.config import Config, MirrorConfig
 from cluster.disk import Disk
 from metaraft.protocol.model import DEFAULT_SPACE, Chunk, Parts, Version
@@ -136,7 +136,7 @@ def _save_pack_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> Non
         starts = range(0, len(entries), TABLE_ENTRY.size)
         table.groups[group] = bytearray().join(sorted(entries[at : at + TABLE_ENTRY.size] for at in starts))
     for layout in layouts:
-        save_table(Disk(), layout, table)
+        save_pack_table(Disk(), layout, table)
 
 
 def _plan_packs(objects: int) -> Iterator[tuple[PackId, range]]:

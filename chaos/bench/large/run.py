@@ -37,7 +37,7 @@ class StepCost(msgspec.Struct):
     written_bytes: int = 0
 
 
-class Results(msgspec.Struct):
+class LargeClusterResults(msgspec.Struct):
     """The saved results for one cluster. `memory_bytes` is the memory limit of each member."""
 
     objects: int
@@ -46,19 +46,19 @@ class Results(msgspec.Struct):
     costs: dict[str, StepCost] = {}
 
 
-async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[[str], None]) -> Results:
+async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[[str], None]) -> LargeClusterResults:
     """Build the cluster in `folder` unless it is already built, and run each of `steps` that has no saved result.
 
     Raises Refused (NoCgroups) if memory limits cannot be set, and RuntimeError if a step fails or an object is wrong
     afterwards.
     """
     if (folder / _RESULTS).exists():
-        results = msgspec.json.decode((folder / _RESULTS).read_bytes(), type=Results)
+        results = msgspec.json.decode((folder / _RESULTS).read_bytes(), type=LargeClusterResults)
     else:
         shutil.rmtree(folder, ignore_errors=True)
         await build_cluster(folder, objects, say)
         size = database_files(load(folder / FILE_NAME))[0].stat().st_size
-        _save_results(folder, results := Results(objects, size, max(MEMORY_BYTES_MIN, size // 4)))
+        _save_results(folder, results := LargeClusterResults(objects, size, max(MEMORY_BYTES_MIN, size // 4)))
     if left := [name for name in STEPS if name in steps and name not in results.costs]:
         say("starting the cluster")
         async with LargeCluster.running(folder, objects, results.memory_bytes, say) as site:
@@ -84,6 +84,6 @@ async def _measure_step(site: LargeCluster, name: str) -> StepCost:
     return StepCost(objects, round(seconds, 1), round(cpu_s, 1), writes.stored, writes.failed, grown, least)
 
 
-def _save_results(folder: Path, results: Results) -> None:
+def _save_results(folder: Path, results: LargeClusterResults) -> None:
     (draft := folder / f"{_RESULTS}.new").write_bytes(msgspec.json.format(msgspec.json.encode(results)))
     draft.replace(folder / _RESULTS)

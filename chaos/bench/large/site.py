@@ -18,7 +18,7 @@ from chaos.bench.servers import ServerProcesses
 from chaos.bench.throughput import TargetBucket
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.local_cluster import NO_USER_STATE_ENV
-from chaos.harness.memory_groups import drop_from_cache, memory_limited_cgroup
+from chaos.harness.memory_groups import evict_file_from_page_cache, memory_limited_cgroup
 from chaos.harness.processes import ClusterProcesses
 from cluster.config import Config
 from cluster.exit_codes import RoleExit
@@ -88,7 +88,7 @@ class LargeCluster:
         site = cls(roles := ClusterProcesses(folder), objects, say)
         config = roles.config
         for file in database_files(config):
-            await trio.to_thread.run_sync(drop_from_cache, file)
+            await trio.to_thread.run_sync(evict_file_from_page_cache, file)
         with ExitStack() as stack:
             for name in (_COMMANDS, *(member.name for member in config.member)):
                 site._cgroup_wrappers[name] = stack.enter_context(memory_limited_cgroup(name, memory_bytes))
@@ -97,7 +97,7 @@ class LargeCluster:
                 if node.name != STEWARD_NAME:
                     site.start(node.name)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(site._supervise)
+                nursery.start_soon(site._supervise_processes)
                 wait = partial(roles.wait_for_status, _has_cluster_started, timeout_s=_START_TIMEOUT_S)
                 await trio.to_thread.run_sync(wait, abandon_on_cancel=True)
                 async with connect_to_members(config, load_identity(config, OPERATOR_NAME)) as site.operator:
@@ -109,7 +109,7 @@ class LargeCluster:
         if name not in self.roles.processes or self.roles.processes[name].poll() is not None:
             self.roles.start(name, wait=False, wrap=self._cgroup_wrappers.get(name, ()))
 
-    async def _supervise(self) -> None:
+    async def _supervise_processes(self) -> None:
         """Restart a member that exits to request a restart, and start a replaced member once its new folder exists.
 
         Raises RuntimeError if a process exits for any other reason.

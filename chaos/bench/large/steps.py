@@ -17,7 +17,7 @@ from cluster.config import MirrorConfig
 from cluster.local.create import STEWARD_NAME
 from metaraft.members.operator import find_member_config
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan
+from metaraft.members.replacement_state import create_replacement_plan
 from metaraft.protocol.model import DEFAULT_BUCKET
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle
@@ -46,7 +46,7 @@ async def _replace_member(site: LargeCluster) -> int:
     site.roles.kill(node.name)
     shutil.rmtree(config.path(node.directory))
     await MemberReplacement(
-        site.operator, node, create_plan(config, node, address="", other_host=False), site.say
+        site.operator, node, create_replacement_plan(config, node, address="", other_host=False), site.say
     ).run()
     return site.objects
 

@@ -33,7 +33,7 @@ def read_store_versions() -> list[str]:
 
 
 @contextmanager
-def running_with_other_stores(folder: Path) -> Iterator[tuple[Store, Store, Store]]:
+def running_trilith_seaweedfs_garage(folder: Path) -> Iterator[tuple[Store, Store, Store]]:
     """Start Trilith, SeaweedFS and Garage with plain HTTP, and yield the three stores.
 
     Raises Unavailable if a store does not start, and Refused (ProgramFailed) if a setup command fails.

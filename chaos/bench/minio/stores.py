@@ -44,7 +44,7 @@ class Store:
 
 
 @contextmanager
-def stores_on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
+def running_stores_on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
     """Start Trilith and MinIO on three hosts with HTTPS, and yield both stores.
 
     The body of the context runs in the first host's network namespace. Raises Refused (NoNamespaces) if namespaces are
@@ -79,7 +79,7 @@ def stores_on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 
 @contextmanager
-def stores_on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
+def running_stores_on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
     """Start Trilith with `trilith up` and MinIO with four drives, both with plain HTTP, and yield both stores.
 
     Raises Unavailable if a server does not start.
@@ -92,7 +92,7 @@ def stores_on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 
 @contextmanager
-def stores_on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
+def running_stores_on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
     """Start `trilith server` and `minio server`, each on `count` folders with plain HTTP, and yield both stores.
 
     Raises Unavailable if a server does not start.

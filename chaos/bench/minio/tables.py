@@ -11,13 +11,19 @@ from functools import partial
 from pathlib import Path
 
 from chaos.bench.cpu_profile import Profiler
-from chaos.bench.minio.other_stores import running_with_other_stores
-from chaos.bench.minio.stores import BUCKET, Store, stores_on_folders, stores_on_one_machine, stores_on_three_hosts
-from chaos.bench.minio.workloads import WORKLOADS, WorkloadSpeed, measure_round
+from chaos.bench.minio.other_stores import running_trilith_seaweedfs_garage
+from chaos.bench.minio.stores import (
+    BUCKET,
+    Store,
+    running_stores_on_folders,
+    running_stores_on_one_machine,
+    running_stores_on_three_hosts,
+)
+from chaos.bench.minio.workloads import WORKLOADS, WorkloadSpeed, measure_workload_round
 
 
 @dataclass(frozen=True)
-class BenchmarkTable:
+class StoreComparison:
     """The definition of one benchmark comparison: how to start the object stores, and which workloads to measure for
     how long.
 
@@ -37,19 +43,19 @@ _WORKLOADS_FOR_ALL_STORES = [
     name for name in _DEFAULT_BUCKET_WORKLOADS if name not in ("put-trailer", "get-crowd", "connect", "get-huge")
 ]
 TABLES = {
-    "server": BenchmarkTable(
-        "`server` on one folder with HTTP", partial(stores_on_folders, 1), _DEFAULT_BUCKET_WORKLOADS
+    "server": StoreComparison(
+        "`server` on one folder with HTTP", partial(running_stores_on_folders, 1), _DEFAULT_BUCKET_WORKLOADS
     ),
-    "drives": BenchmarkTable(
+    "drives": StoreComparison(
         "`server` on four folders with 2+2 erasure coding and HTTP",
-        partial(stores_on_folders, 4),
+        partial(running_stores_on_folders, 4),
         _DEFAULT_BUCKET_WORKLOADS,
     ),
-    "hosts": BenchmarkTable("Three hosts with HTTPS", stores_on_three_hosts, [*WORKLOADS]),
-    "machine": BenchmarkTable("One machine with HTTP", stores_on_one_machine, _DEFAULT_BUCKET_WORKLOADS),
-    "others": BenchmarkTable(
+    "hosts": StoreComparison("Three hosts with HTTPS", running_stores_on_three_hosts, [*WORKLOADS]),
+    "machine": StoreComparison("One machine with HTTP", running_stores_on_one_machine, _DEFAULT_BUCKET_WORKLOADS),
+    "others": StoreComparison(
         "One folder with HTTP, compared with SeaweedFS and Garage",
-        running_with_other_stores,
+        running_trilith_seaweedfs_garage,
         _WORKLOADS_FOR_ALL_STORES,
         ("SeaweedFS", "Garage"),
     ),
@@ -70,7 +76,7 @@ class WorkloadResult:
 
 def run(
     folder: Path,
-    table: BenchmarkTable,
+    table: StoreComparison,
     client: Path,
     profiler: Profiler | None,
     on_row: Callable[[WorkloadResult], None],
@@ -85,13 +91,14 @@ def run(
         trilith = stores[0]
         for name in table.workloads:
             rounds = [
-                [measure_round(client, store, name, table.seconds) for store in stores] for _ in range(table.rounds)
+                [measure_workload_round(client, store, name, table.seconds) for store in stores]
+                for _ in range(table.rounds)
             ]
             ours, *others = map(WorkloadSpeed.median_of, zip(*rounds, strict=True))
             row = WorkloadResult(WORKLOADS[name].title, WORKLOADS[name].clients, ours, others)
             # Profiles a separate round whose speed is not reported, because sampling slows the servers.
             if profiler is not None:
                 pids = [pid for servers in trilith.roles().values() for pid in servers.pids]
-                measure_round(client, trilith, name, table.seconds, profiler.recording(pids))
+                measure_workload_round(client, trilith, name, table.seconds, profiler.recording(pids))
                 row.causes = profiler.cpu_fractions_by_category()
             on_row(row)

@@ -67,14 +67,14 @@ class WorkloadSpeed:
         return cls(median(one.per_s for one in rounds), median(one.cpu_ms for one in rounds), roles)
 
 
-def build_client(folder: Path) -> Path:
+def compile_go_client(folder: Path) -> Path:
     """Compile the Go client into `folder`, and return the executable's path. Raises Refused (ProgramFailed) if the
     build fails."""
     run_program("go", "build", "-C", Path(__file__).parent / "client", "-buildvcs=false", "-o", folder / "client")
     return folder / "client"
 
 
-def measure_round(
+def measure_workload_round(
     client: Path, store: Store, name: str, seconds: float, during_timing: AbstractContextManager[object] | None = None
 ) -> WorkloadSpeed:
     """Run one round of a workload on a store. The timed part runs inside the context manager `during_timing`.

@@ -22,16 +22,16 @@ from chaos.sim.bucket_snapshots.model import (
     Objects,
     VisibleVersion,
     apply_transaction,
+    current_objects_by_key,
     current_versions,
-    expected_after_restore,
-    objects_of,
+    expected_object_after_restore,
 )
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.world import World
-from chaos.sim.rewrites.content import Ciphertexts, file_ids_of
+from chaos.sim.rewrites.content import Ciphertexts, file_ids_of_chunk
 from chaos.sim.rewrites.invariants import RewriteCheckingMetadata
 from chaos.sim.rewrites.workload import KEYS
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.bucket_snapshots import (
     AddSnapshot,
@@ -80,7 +80,7 @@ _BEFORE_HISTORY_MS = 30_000
 may be refused, but must never return wrong data."""
 
 
-class _Job(NamedTuple):
+class _RestoreOrCloneJob(NamedTuple):
     """A restore or clone job: its source and target buckets, the state of both at its start, and how many keys had been
     erased by then."""
 
@@ -100,7 +100,7 @@ class SnapshotState(RewriteCheckingMetadata):
         self._random = Random(world.random.random())
         self._models: dict[str, BucketHistoryModel] = {}
         self._buckets: dict[str, Bucket] = {}
-        self._jobs: dict[int, _Job] = {}
+        self._jobs: dict[int, _RestoreOrCloneJob] = {}
         self._contents: dict[str, object] = {}  # maps each ETag to the content that was uploaded
         self._watched: list[tuple[bytes, bytes]] = []
         self._now_ms = 0
@@ -109,7 +109,7 @@ class SnapshotState(RewriteCheckingMetadata):
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         """Apply one command, update the model, and check the invariants."""
         if isinstance(command, RemoveSnapshot):
-            self._check_points_in_time(command.bucket)
+            self._check_bucket_at_points_in_time(command.bucket)
         rows = self._rows_without_bookkeeping() if isinstance(command, Transact | StartJob) else None
         before = {name: past.current_state for name, past in self._models.items()}
         batch = self._random.choice(_TRIM_BATCH_ROWS) if isinstance(command, MaintainSnapshots) else trimming.BATCH_ROWS
@@ -128,44 +128,44 @@ class SnapshotState(RewriteCheckingMetadata):
         if watched != self._watched or self._has_deleted:
             self._has_deleted = False
             name = self._random.choice([*self._models])
-            self._check_point_in_time(name, self._random.choice(self._points_in_time_to_check(name)))
+            self._check_bucket_at_point_in_time(name, self._random.choice(self._points_in_time_to_check(name)))
             self._check_jobs_can_read_source()
         return result
 
-    def on_deleted(self, disk: Disk, file_id: bytes) -> None:
+    def on_file_deleted(self, disk: Disk, file_id: bytes) -> None:
         """Record that a chunk daemon has deleted a file, so that the invariants are checked after the next command."""
-        super().on_deleted(disk, file_id)
+        super().on_file_deleted(disk, file_id)
         self._has_deleted = True
 
     def check_reference_counts(self) -> None:
         """Verify all reference counts, and compare all snapshots with the model."""
         super().check_reference_counts()
         for name in self._models:
-            self._check_points_in_time(name)
+            self._check_bucket_at_points_in_time(name)
 
-    def unsettled_reason(self) -> str | None:
+    def why_not_in_final_state(self) -> str | None:
         """Describe a difference from the expected final state, or return None if there is none.
 
         The history of every bucket has expired by this time, because the clients have stopped writing.
         """
         for name, past in self._models.items():
-            found, needed = self._get_snapshots(name), past.superseded_versions_in(past.snapshots)
+            found, needed = self._get_snapshots(name), past.old_versions_in_snapshots(past.snapshots)
             if found.past.kept != _total_usage(needed):
                 return (
                     f"bucket {name} keeps {found.past.kept} of old versions, but its snapshots need "
                     f"{_total_usage(needed)}"
                 )
             for listed in found.snapshots:
-                others = past.superseded_versions_in(past.snapshots.keys() - {listed.snapshot.revision})
+                others = past.old_versions_in_snapshots(past.snapshots.keys() - {listed.snapshot.revision})
                 held = _total_usage({revision: one for revision, one in needed.items() if revision not in others})
                 if listed.held != held:
                     return (
                         f"snapshot {listed.snapshot.label} of {name} reports a usage of {listed.held}, but holds {held}"
                     )
-        rows = sum(len(past.superseded_versions_in(past.snapshots)) for past in self._models.values())
+        rows = sum(len(past.old_versions_in_snapshots(past.snapshots)) for past in self._models.values())
         if (kept := len([*self._rows_of_kinds(Kind.PAST)])) != rows:
             return f"{kept} overwritten or deleted versions are kept, but the snapshots need {rows}"
-        return super().unsettled_reason()
+        return super().why_not_in_final_state()
 
     # ---- checks of the current state
 
@@ -173,7 +173,7 @@ class SnapshotState(RewriteCheckingMetadata):
         return [row for row in self.rows.items() if row[0][0] not in (Kind.STATE, Kind.RESULTS)]
 
     def _get_snapshots(self, name: str) -> SnapshotsFound:
-        found = self.answer(GetSnapshots(name))
+        found = self.answer_query(GetSnapshots(name))
         assert isinstance(found, SnapshotsFound), "the bucket must exist, because the workload never deletes buckets"
         return found
 
@@ -199,16 +199,21 @@ class SnapshotState(RewriteCheckingMetadata):
             case _, Failed():
                 pass
             case SetHistory(name, history_ms), _:
-                self._models[name].set_history(history_ms, self._now_ms)
+                self._models[name].set_history_length(history_ms, self._now_ms)
             case EraseKey(name, key), _:
-                self._models[name].erase(key)
+                self._models[name].erase_old_versions(key)
             case StartJob(), JobDone(job):
                 scope, source = job.scope, self._models[job.scope.bucket]
                 assert scope.point is not None, (
                     "the job must have a point in time, because the workload starts no rename jobs"
                 )
-                began, objects = self._models[scope.to_bucket].current_state, objects_of(source.state_at(scope.point))
-                self._jobs[job.job_id] = _Job(scope.bucket, scope.to_bucket, objects, began, len(source.erased))
+                began, objects = (
+                    self._models[scope.to_bucket].current_state,
+                    current_objects_by_key(source.state_at_point_in_time(scope.point)),
+                )
+                self._jobs[job.job_id] = _RestoreOrCloneJob(
+                    scope.bucket, scope.to_bucket, objects, began, len(source.erased)
+                )
             case AdvanceJob(), JobDone(job):
                 self._check_job_step(command, before)
                 self._world.counts[f"jobs done: {job.scope.kind}"] += job.state == "done"
@@ -235,22 +240,22 @@ class SnapshotState(RewriteCheckingMetadata):
         Keys that were erased during the job are skipped, because either object is correct for them.
         """
         job = self._jobs[command.job_id]
-        old, new = before[job.target], objects_of(self._models[job.target].current_state)
+        old, new = before[job.target], current_objects_by_key(self._models[job.target].current_state)
         for key in set(KEYS) - set(self._models[job.source].erased[job.erased :]):
             is_due = command.after < key <= (command.until or key)
             expected = (
-                expected_after_restore(key, job.objects, job.target_at_start, old)
+                expected_object_after_restore(key, job.objects, job.target_at_start, old)
                 if is_due
-                else objects_of(old).get(key)
+                else current_objects_by_key(old).get(key)
             )
             if new.get(key) != expected:
                 self._world.fail("restore", f"{key} of {job.target} is {new.get(key)}, not {expected}, after {command}")
 
     def _check_jobs_can_read_source(self) -> None:
-        running = self.answer(ListJobs())
+        running = self.answer_query(ListJobs())
         assert isinstance(running, JobsFound)
         for job in running.jobs:
-            if isinstance(page := self.answer(ListJobPairs(job.scope, job.base, KEYS[-1])), Failed):
+            if isinstance(page := self.answer_query(ListJobPairs(job.scope, job.base, KEYS[-1])), Failed):
                 self._world.fail("restore", f"{job} cannot read the snapshot or point in time that it needs: {page}")
 
     # ---- snapshots and history
@@ -262,25 +267,25 @@ class SnapshotState(RewriteCheckingMetadata):
         random recent change.
         """
         past = self._models[name]
-        oldest_ms = past.oldest_ms(self._now_ms)
+        oldest_ms = past.oldest_covered_time_ms(self._now_ms)
         since_ms = oldest_ms - self._random.choice((0, _BEFORE_HISTORY_MS))
         change_ms = self._random.choice([oldest_ms, *past.change_times_ms(since_ms)])
         times = (Point(time_ms=time_ms) for time_ms in (oldest_ms, change_ms - 1, change_ms) if time_ms < self._now_ms)
         return [None, *map(Point, past.snapshots), *times]
 
-    def _check_points_in_time(self, name: str) -> None:
+    def _check_bucket_at_points_in_time(self, name: str) -> None:
         for point in self._points_in_time_to_check(name):
-            self._check_point_in_time(name, point)
+            self._check_bucket_at_point_in_time(name, point)
 
-    def _check_point_in_time(self, name: str, point: Point | None) -> None:
+    def _check_bucket_at_point_in_time(self, name: str, point: Point | None) -> None:
         """List and read the bucket's versions at a point in time, diff them with the current state, and compare all
         results with the model."""
         past = self._models[name]
-        alias = name if point is None else alias_of(self._buckets[name], point)
-        copy = past.current_state if point is None else past.state_at(point)
-        versions, objects = self.answer(ListVersions(alias)), self.answer(ListObjects(alias))
+        alias = name if point is None else bucket_alias_for_past_state(self._buckets[name], point)
+        copy = past.current_state if point is None else past.state_at_point_in_time(point)
+        versions, objects = self.answer_query(ListVersions(alias)), self.answer_query(ListObjects(alias))
         if not isinstance(versions, VersionsFound) or not isinstance(objects, ObjectsFound):
-            if point is None or point.revision or point.time_ms >= past.oldest_ms(self._now_ms):
+            if point is None or point.revision or point.time_ms >= past.oldest_covered_time_ms(self._now_ms):
                 self._world.fail(
                     "past",
                     f"listing {alias} was refused at {self._now_ms} ms, although that state must be kept: {versions}",
@@ -289,8 +294,10 @@ class SnapshotState(RewriteCheckingMetadata):
         if point is not None:
             self._world.counts["reads of a time" if point.time_ms else "reads of a snapshot"] += 1
         newest = sorted((key, one.revision) for key, one in current_versions(copy).items())
-        self._expect_equal(alias, [(one.key, one.revision) for one in objects.objects], newest)
-        self._expect_equal(alias, [(one.key, one.revision) for one in versions.versions], [one[:2] for one in copy])
+        self._check_result_matches_model(alias, [(one.key, one.revision) for one in objects.objects], newest)
+        self._check_result_matches_model(
+            alias, [(one.key, one.revision) for one in versions.versions], [one[:2] for one in copy]
+        )
         for key in KEYS:
             self._check_version(GetObject(alias, key, False), next((one for one in copy if one.key == key), None))
         for one in copy:
@@ -299,37 +306,43 @@ class SnapshotState(RewriteCheckingMetadata):
             {(one.key, one.version_id) for one in past.current_state} - {(one.key, one.version_id) for one in copy}
         ):
             self._check_version(GetObject(alias, key, False, VersionSelector.from_version_id(later)), None)
-        old, new, diff = objects_of(copy), objects_of(past.current_state), self.answer(DiffBucket(name, point))
+        old, new, diff = (
+            current_objects_by_key(copy),
+            current_objects_by_key(past.current_state),
+            self.answer_query(DiffBucket(name, point)),
+        )
         changed = [one.key for one in diff.differences] if isinstance(diff, DiffFound) else diff
         expected = {key for key in KEYS if old.get(key) != new.get(key)}
         if not self._buckets[name].encrypts_existing:  # an unencrypted object and its encrypted copy count as different
             expected |= {
                 key
                 for key in old.keys() - expected
-                if self._is_unencrypted(alias, key) != self._is_unencrypted(name, key)
+                if self._is_object_unencrypted(alias, key) != self._is_object_unencrypted(name, key)
             }
-        self._expect_equal(f"the diff of {alias}", changed, sorted(expected))
+        self._check_result_matches_model(f"the diff of {alias}", changed, sorted(expected))
 
-    def _is_unencrypted(self, bucket: str, key: str) -> bool:
-        found = self.answer(GetObject(bucket, key, False))
+    def _is_object_unencrypted(self, bucket: str, key: str) -> bool:
+        found = self.answer_query(GetObject(bucket, key, False))
         return isinstance(found, ObjectFound) and found.version.encryption is None
 
     def _check_version(self, query: GetObject, expected: VisibleVersion | None) -> None:
-        found = self.answer(query)
+        found = self.answer_query(query)
         version = found.version if isinstance(found, ObjectFound) else None
-        self._expect_equal(query, version and _to_visible_version(query.key, version), expected)
+        self._check_result_matches_model(query, version and _to_visible_version(query.key, version), expected)
         if version is None or not version.etag or query.which is None:
             return
-        if self._logical_version(version)[1] != self._contents[version.etag]:
+        if self._version_data_to_preserve(version)[1] != self._contents[version.etag]:
             self._world.fail("content", f"{query} returned content that differs from what was uploaded")
             return
         for part in self._parts(version):
             for ref in part.chunks:
-                files = sum(any(one in disk.replicas for disk in self._disks) for one in file_ids_of(ref, part.scheme))
+                files = sum(
+                    any(one in disk.replicas for disk in self._disks) for one in file_ids_of_chunk(ref, part.scheme)
+                )
                 if files < (part.scheme.k if isinstance(part.scheme, ErasureCoded) else 1):
                     self._world.fail("dangling reference", f"the disks lack chunk {ref.chunk_id.hex()[:8]} of {query}")
 
-    def _expect_equal(self, what: object, found: object, expected: object) -> None:
+    def _check_result_matches_model(self, what: object, found: object, expected: object) -> None:
         if found != expected:
             self._world.fail("past", f"{what} returned {found} at {self._now_ms} ms, but the model expects {expected}")
 
@@ -340,7 +353,7 @@ def _to_visible_version(key: str, version: Version) -> VisibleVersion:
 
 
 def _all_objects(copies: dict[str, BucketState]) -> Objects:
-    return {(name, key): found for name, copy in copies.items() for key, found in objects_of(copy).items()}
+    return {(name, key): found for name, copy in copies.items() for key, found in current_objects_by_key(copy).items()}
 
 
 def _total_usage(versions: dict[int, VisibleVersion]) -> Usage:

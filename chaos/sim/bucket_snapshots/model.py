@@ -43,7 +43,7 @@ def current_versions(copy: BucketState) -> dict[str, VisibleVersion]:
     return {key: one for key, one in newest.items() if one.object is not None}
 
 
-def objects_of(copy: BucketState) -> dict[str, Object]:
+def current_objects_by_key(copy: BucketState) -> dict[str, Object]:
     """Return the current objects by key."""
     return {key: one.object for key, one in current_versions(copy).items() if one.object is not None}
 
@@ -73,22 +73,22 @@ class BucketHistoryModel:
         """Record which snapshots exist. A new snapshot refers to the current state of the bucket."""
         self.snapshots = {one: self.snapshots.get(one, len(self._copies) - 1) for one in revisions}
 
-    def set_history(self, history_ms: int, now_ms: int) -> None:
+    def set_history_length(self, history_ms: int, now_ms: int) -> None:
         """Set how long the bucket's history is retained. Making it longer does not bring back bucket states that have
         already expired."""
-        self._history_ms, self._since_ms = history_ms, self.oldest_ms(now_ms)
+        self._history_ms, self._since_ms = history_ms, self.oldest_covered_time_ms(now_ms)
 
-    def oldest_ms(self, now_ms: int) -> int:
+    def oldest_covered_time_ms(self, now_ms: int) -> int:
         """Return the oldest time that the history covers. The history ends just before the current time."""
         return max(self._since_ms, now_ms - self._history_ms)
 
-    def erase(self, key: str) -> None:
+    def erase_old_versions(self, key: str) -> None:
         """Remove the overwritten and deleted versions of a key from all recorded states."""
         alive = {one.revision for one in self.current_state}
         self._copies = [tuple(one for one in copy if one.key != key or one.revision in alive) for copy in self._copies]
         self.erased.append(key)
 
-    def state_at(self, point: Point) -> BucketState:
+    def state_at_point_in_time(self, point: Point) -> BucketState:
         """Return the state of the bucket at a snapshot's revision, or at a time."""
         number = self.snapshots[point.revision] if point.revision else bisect_right(self._times_ms, point.time_ms) - 1
         return self._copies[number]
@@ -97,11 +97,11 @@ class BucketHistoryModel:
         """Return the times at which the bucket changed after `since_ms`."""
         return self._times_ms[bisect_right(self._times_ms, since_ms) :]
 
-    def superseded_versions_in(self, snapshots: Iterable[int]) -> dict[int, VisibleVersion]:
+    def old_versions_in_snapshots(self, snapshots: Iterable[int]) -> dict[int, VisibleVersion]:
         """Return the object versions that these snapshots show and that have since been overwritten or deleted, keyed
         by metadata revision."""
         alive = {one.revision for one in self.current_state}
-        copies = (self.state_at(Point(revision)) for revision in snapshots)
+        copies = (self.state_at_point_in_time(Point(revision)) for revision in snapshots)
         return {one.revision: one for copy in copies for one in copy if one.revision not in alive}
 
 
@@ -137,7 +137,7 @@ def _condition_holds(condition: Condition, found: Object | None) -> bool:
     return condition.if_none_match is None or found is None
 
 
-def expected_after_restore(
+def expected_object_after_restore(
     key: str, source: Mapping[str, Object], state_at_start: BucketState, before: BucketState
 ) -> Object | None:
     """Return the object that a key must have after a restore or clone job has processed it.
@@ -145,4 +145,4 @@ def expected_after_restore(
     A key that a client has written since the job began keeps its object.
     """
     is_untouched = current_versions(state_at_start).get(key) == current_versions(before).get(key)
-    return (source if is_untouched else objects_of(before)).get(key)
+    return (source if is_untouched else current_objects_by_key(before)).get(key)

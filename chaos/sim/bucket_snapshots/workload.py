@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from chaos.sim.rewrites.workload import BUCKETS, KEYS, SCHEMES, ClientOperation, Workload
 from cluster.errors import TrilithError
-from metaraft.protocol.bucket_snapshots import Point, Schedule, alias_of
+from metaraft.protocol.bucket_snapshots import Point, Schedule, bucket_alias_for_past_state
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, EraseKey, RemoveSnapshot, SetHistory, SetSchedules
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.jobs import AdvanceJob, StartJob
@@ -34,14 +34,14 @@ class SnapshotWorkload(Workload):
     def client_operations(self) -> list[ClientOperation]:
         """Return the operations from which a client picks at random. Repeated entries are picked more often."""
         own = [
-            self._rename,
+            self._rename_object,
             self._delete_current_version,
             self._set_tags,
-            self._copy_from_past,
-            self._import,
-            self._import,
+            self._copy_from_snapshot_or_history,
+            self._import_version,
+            self._import_version,
         ]
-        return [*super().client_operations(), *3 * [self._transact], *own]
+        return [*super().client_operations(), *3 * [self._commit_random_transaction], *own]
 
     def operator_tasks(self) -> list[Callable[[], Awaitable[None]]]:
         """Return the operator tasks that run alongside the clients."""
@@ -60,7 +60,7 @@ class SnapshotWorkload(Workload):
 
     # ---- clients
 
-    async def _transact(self, _name: str, _key: str) -> None:
+    async def _commit_random_transaction(self, _name: str, _key: str) -> None:
         """Commit a random transaction on a few keys of both buckets, so that its operations often depend on each
         other."""
         random, operations = self._random, []
@@ -80,7 +80,7 @@ class SnapshotWorkload(Workload):
         match self._random.choice(("put", "put", "upload", "copy", "rename", "tag", "delete", "check")):
             case "put":
                 bucket_id, part = await self._random_part(name, "")
-                pending = await stack.enter_async_context(self._content.store_pending(part.chunks, part.scheme))
+                pending = await stack.enter_async_context(self._content.store_pending_chunks(part.chunks, part.scheme))
                 body = Parts((part,))
                 return PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", body, pending.prepare_commit())
             case "upload":
@@ -98,13 +98,13 @@ class SnapshotWorkload(Workload):
             case _:
                 return CheckObject(name, key)
 
-    async def _rename(self, name: str, key: str) -> None:
+    async def _rename_object(self, name: str, key: str) -> None:
         await self._meta.commit(RenameObject(name, self._random.choice(KEYS), key))
 
     async def _delete_current_version(self, name: str, key: str) -> None:
         await self._meta.commit(DeleteObject(name, key))
 
-    async def _import(self, name: str, key: str) -> None:
+    async def _import_version(self, name: str, key: str) -> None:
         """Import a version under one of a few version ids, often after deleting the version with that id.
 
         An imported id may look like the revision of another version.
@@ -121,11 +121,13 @@ class SnapshotWorkload(Workload):
         await self._meta.commit(marker if self._world.chance(0.2) else put)
         self._world.counts["versions imported with their own id"] += original.version_id != NULL_VERSION_ID
 
-    async def _copy_from_past(self, name: str, key: str) -> None:
+    async def _copy_from_snapshot_or_history(self, name: str, key: str) -> None:
         """Copy an object out of a snapshot or the history, which may be trimmed meanwhile."""
         found = await self._meta.read(GetSnapshots(self._random.choice(BUCKETS)))
         if (point := self._random_point_in_time(found)) is not None:
-            await self._meta.commit(await self._build_copy_command(alias_of(found.past.bucket, point), key, name, key))
+            await self._meta.commit(
+                await self._build_copy_command(bucket_alias_for_past_state(found.past.bucket, point), key, name, key)
+            )
             self._world.counts["objects copied from a snapshot or the history"] += 1
 
     def _random_point_in_time(self, found: SnapshotsFound) -> Point | None:
@@ -141,9 +143,9 @@ class SnapshotWorkload(Workload):
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
-                await self._make_random_change(await self._meta.read(GetSnapshots(self._random.choice(BUCKETS))))
+                await self._change_bucket_randomly(await self._meta.read(GetSnapshots(self._random.choice(BUCKETS))))
 
-    async def _make_random_change(self, found: SnapshotsFound) -> None:
+    async def _change_bucket_randomly(self, found: SnapshotsFound) -> None:
         random, bucket = self._random, found.past.bucket
         name, draw = bucket.name, random.random()
         if len(found.snapshots) > random.randint(0, 2 * SNAPSHOTS_PER_BUCKET):

@@ -40,7 +40,9 @@ class SimulatedClient(ChunkClient):
         self._node_config = node
 
     @classmethod
-    def connect_to_all(cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata) -> Nodes:
+    def connect_to_all_daemons(
+        cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata
+    ) -> Nodes:
         """Connect a process to all chunk daemons, including the daemons that are added later."""
 
         def client(node: ChunkdConfig, *_: object) -> ChunkClient:
@@ -59,7 +61,7 @@ class SimulatedClient(ChunkClient):
 
     @property
     def connected(self) -> bool:
-        return self._daemon.running and self._process.can_reach(self.name)
+        return self._daemon.running and self._process.can_reach_daemon(self.name)
 
     async def wait_connected(self) -> None:
         while not self.connected:
@@ -93,7 +95,7 @@ class SimulatedClient(ChunkClient):
             "the data of the fragment does not match its id"
         )
         store = self._daemon.copy if self._process.name.startswith("steward") else self._daemon.put
-        await self._deliver(partial(store, chunk_id, seen, self.disk_id), deadline)
+        await self._deliver_message(partial(store, chunk_id, seen, self.disk_id), deadline)
 
     def maybe_put_nowait(self, *_arguments: object, **_options: object) -> None:
         return None  # simulated chunks represent large ones, so the fast path for small chunks is off
@@ -108,14 +110,14 @@ class SimulatedClient(ChunkClient):
                 "ChunkCorrupt",
                 "simulated corruption: a replica is only read when it is corrupt, and its single block is bad",
             )
-        await self._deliver(partial(self._daemon.read, chunk_id), deadline)
+        await self._deliver_message(partial(self._daemon.read, chunk_id), deadline)
         self._world.counts["fragments read by the steward"] += 1
         yield single_piece_stream(stripes.data[chunk_id][offset : offset + length])
 
     async def has_chunks(
         self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1
     ) -> list[bool]:
-        return await self._deliver(partial(self._daemon.have, ids, self.disk_id), deadline)
+        return await self._deliver_message(partial(self._daemon.have, ids, self.disk_id), deadline)
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> list[bool]:
         return await self.has_chunks(ids, deadline=deadline)  # a simulated disk has no trash
@@ -123,60 +125,64 @@ class SimulatedClient(ChunkClient):
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> list[bool]:
-        return await self._deliver(partial(self._daemon.renew, ids, seen, self.disk_id), deadline)
+        return await self._deliver_message(partial(self._daemon.renew, ids, seen, self.disk_id), deadline)
 
     async def delete(
         self, ids: Sequence[bytes], horizon: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> list[bool]:
         message = partial(self._daemon.delete, ids, horizon, self.disk_id)
-        return await self._deliver(message, deadline, duplicate_probability=0.1)
+        return await self._deliver_message(message, deadline, duplicate_probability=0.1)
 
     async def send_current_revision(
         self, boot: bytes, revision: int, level: int = 0, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> None:
-        await self._deliver(partial(self._daemon.set_current_revision, boot, revision), deadline)
+        await self._deliver_message(partial(self._daemon.set_current_revision, boot, revision), deadline)
 
     async def list(
         self, after: bytes = b"", limit: int = 1000, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> tuple[tuple[bytes, ...], bool]:
-        return await self._deliver(partial(self._daemon.list_chunks, after, limit), deadline)
+        return await self._deliver_message(partial(self._daemon.list_chunks, after, limit), deadline)
 
-    async def report_corrupt(
+    async def report_corrupt_replica(
         self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1, background: bool = False
     ) -> Verdict:
-        return await self._deliver(partial(self._daemon.report, chunk_id), deadline)
+        return await self._deliver_message(partial(self._daemon.verify_reported_replica, chunk_id), deadline)
 
     async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
-        await self._deliver(lambda: self._daemon.under_replicated.add(ids, dropped=dropped), deadline)
+        await self._deliver_message(lambda: self._daemon.under_replicated.add(ids, dropped=dropped), deadline)
 
     async def next_under_replicated(
         self, done: Sequence[bytes] = (), *, dropped_before_scan: int = 0, deadline: float
     ) -> tuple[tuple[bytes, ...], bool]:
-        return await self._deliver(lambda: self._daemon.under_replicated.next_page(done, dropped_before_scan), deadline)
+        return await self._deliver_message(
+            lambda: self._daemon.under_replicated.next_page(done, dropped_before_scan), deadline
+        )
 
     async def status(
         self, *, deadline: float, trace_id: str = "", workers: bytes = b"", is_last: bool = False
     ) -> NodeStatus:
-        return await self._deliver(self._daemon.status, deadline)
+        return await self._deliver_message(self._daemon.status, deadline)
 
     async def copy_from(
         self, chunk_id: bytes, source: ChunkClient, seen: int, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> None:
         assert isinstance(source, SimulatedClient)
-        await source._deliver(partial(source._daemon.read, chunk_id), deadline)
-        await self._deliver(partial(self._daemon.copy, chunk_id, seen, self.disk_id), deadline)
+        await source._deliver_message(partial(source._daemon.read, chunk_id), deadline)
+        await self._deliver_message(partial(self._daemon.copy, chunk_id, seen, self.disk_id), deadline)
 
     async def _copy_batch(
         self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
         assert isinstance(source, SimulatedClient)
-        errors = await source._deliver(partial(collect_errors, source._daemon.read, ids), deadline)
+        errors = await source._deliver_message(partial(collect_errors_by_chunk, source._daemon.read, ids), deadline)
         read = [chunk_id for chunk_id in ids if chunk_id not in errors]
         store = partial(self._daemon.copy, seen=seen, disk_id=self.disk_id)
-        errors |= await self._deliver(partial(collect_errors, store, read), deadline)
+        errors |= await self._deliver_message(partial(collect_errors_by_chunk, store, read), deadline)
         return [errors.get(chunk_id) for chunk_id in ids]
 
-    async def _deliver[T](self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0.003) -> T:
+    async def _deliver_message[T](
+        self, message: Callable[[], T], deadline: float, duplicate_probability: float = 0.003
+    ) -> T:
         """Deliver a message, and return the daemon's response.
 
         `duplicate_probability` is the probability that the message arrives a second time.
@@ -185,29 +191,29 @@ class SimulatedClient(ChunkClient):
         if not self.connected:
             await trio.lowlevel.checkpoint()
             raise Unavailable("NotConnected", f"{self.name} is not connected")
-        arrives = self._arrival_time()
-        if world.fault_chance(duplicate_probability):
-            self._deliver_later(arrives + world.random.random() * world.config.timings.horizon_s, message)
+        arrives = self._message_arrival_time()
+        if world.should_inject_fault(duplicate_probability):
+            self._schedule_message_delivery(arrives + world.random.random() * world.config.timings.horizon_s, message)
         try:
             await world.clock.sleep_until(min(arrives, deadline))
         except trio.Cancelled:
-            if world.fault_chance(0.5):
-                self._deliver_later(arrives, message)
+            if world.should_inject_fault(0.5):
+                self._schedule_message_delivery(arrives, message)
             raise
         if arrives > deadline:
-            self._deliver_later(arrives, message)
+            self._schedule_message_delivery(arrives, message)
             raise Unavailable("DeadlineExceeded", f"{self.name} did not respond before the deadline")
         if connection != self.connections or not self.connected:
             raise Unavailable("ConnectionLost", f"the connection to {self.name} was lost")
         response = message()
-        if world.fault_chance(0.05):
+        if world.should_inject_fault(0.05):
             await world.clock.sleep(world.random_message_delay())
-            if connection != self.connections or world.fault_chance(0.1):
+            if connection != self.connections or world.should_inject_fault(0.1):
                 raise Unavailable("ConnectionLost", f"the connection to {self.name} was lost")
         await self._process.wait_until_resumed()
         return response
 
-    def _arrival_time(self) -> float:
+    def _message_arrival_time(self) -> float:
         """Return the time at which a message that is sent now reaches the daemon."""
         return max(
             trio.current_time() + self._world.random_message_delay(),
@@ -215,14 +221,14 @@ class SimulatedClient(ChunkClient):
             self._process.paused_until,
         )
 
-    def _deliver_later(self, at: float, message: Callable[[], object]) -> None:
+    def _schedule_message_delivery(self, at: float, message: Callable[[], object]) -> None:
         daemon, process = self._daemon, self._daemon.starts
 
         def arrive() -> None:
             if daemon.running and daemon.starts == process:
                 message()
 
-        self._world.deliver_later(at, arrive)
+        self._world.deliver_message_later(at, arrive)
 
 
 def single_piece_stream(data: bytes) -> AsyncIterator[bytes]:
@@ -233,7 +239,7 @@ def single_piece_stream(data: bytes) -> AsyncIterator[bytes]:
     return receive
 
 
-def collect_errors(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
+def collect_errors_by_chunk(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
     """Call `call` for each chunk of a batch, and return the errors by chunk id."""
     errors = {}
     for chunk_id in ids:

@@ -36,7 +36,7 @@ class Cluster:
         self.checker = InvariantChecker(world) if world.stripes is None else StripeChecker(world, world.stripes)
         self.damage = DamageInjector(self.checker, {} if world.stripes is None else world.stripes.stripe_of)
         self.state = SimulatedMetadata(
-            world, lambda keys, command: self.checker.on_change(self.state.rows, keys, command)
+            world, lambda keys, command: self.checker.on_rows_changed(self.state.rows, keys, command)
         )
         self.daemons: dict[str, Daemon] = {}
         self.apis = [Process(world, f"api{number}") for number in (1, 2)]
@@ -48,7 +48,7 @@ class Cluster:
         number = len(self.daemons) + 1
         disk = self.new_disk()
         node = node_config(number, disk.disk_id, f"zone{number % ZONES}")
-        self.daemons[node.name] = Daemon(node, disk, self.checker.on_deleted)
+        self.daemons[node.name] = Daemon(node, disk, self.checker.on_replica_deleted)
         return node
 
     def new_disk(self) -> Disk:
@@ -60,12 +60,12 @@ class Cluster:
     def discard_disk(self, disk: Disk) -> None:
         """Mark a removed disk as permanently lost, and check that no chunk depended on it."""
         disk.lost = True
-        self.checker.check_all()
+        self.checker.check_all_chunks()
 
     def create_clients(self, process: Process) -> tuple[MetadataClient, Nodes]:
         """Return a metadata client and chunk daemon clients for the process."""
         meta = MetadataClient(self.world, process, self.state)
-        return meta, SimulatedClient.connect_to_all(self.world, process, self.daemons, meta)
+        return meta, SimulatedClient.connect_to_all_daemons(self.world, process, self.daemons, meta)
 
     async def run(self) -> None:
         """Run all processes until cancelled."""

@@ -68,7 +68,7 @@ class Daemon:
         """Stop the daemon."""
         self.running = False
 
-    def restart_if_failed(self) -> None:
+    def restart_if_disk_failed(self) -> None:
         """Restart the process if its disk has failed."""
         if self.failed and self.running:
             self.start()
@@ -80,13 +80,13 @@ class Daemon:
         self._check_writable(disk_id)
         disk = self.disk
         if disk.replicas.get(chunk_id) is False:
-            self.report(chunk_id)
+            self.verify_reported_replica(chunk_id)
         if chunk_id not in disk.replicas:
             if len(disk.replicas) >= disk.capacity:
                 raise Unavailable("DiskFull", "no space left")
             disk.replicas[chunk_id] = True
         self.seen.record((1, chunk_id), seen)
-        self._clear_fault(chunk_id)
+        self._clear_replica_fault(chunk_id)
 
     def copy(self, chunk_id: bytes, seen: int, disk_id: bytes) -> None:
         """Store a chunk that another daemon or the steward has sent."""
@@ -107,14 +107,14 @@ class Daemon:
         """Delete each chunk whose writes and renewals were all acknowledged at metadata revisions below `horizon`, and
         return which chunks are gone."""
         self._check_writable(disk_id)
-        self.seen.record_horizon(1, horizon)
+        self.seen.record_gc_horizon(1, horizon)
         return [self._delete(chunk_id, horizon) for chunk_id in ids]
 
     def _delete(self, chunk_id: bytes, horizon: int) -> bool:
         if self.seen.upper_bound((1, chunk_id)) >= horizon:
             return False
         existed = self.disk.replicas.pop(chunk_id, None) is not None
-        self._clear_fault(chunk_id)
+        self._clear_replica_fault(chunk_id)
         if existed:
             self._on_deleted(self.disk, chunk_id)
         return True
@@ -137,7 +137,7 @@ class Daemon:
         if not good:
             raise Corrupt("ChunkCorrupt", "a block does not match its hash")
 
-    def report(self, chunk_id: bytes) -> Verdict:
+    def verify_reported_replica(self, chunk_id: bytes) -> Verdict:
         """Verify a replica that a reader reported as corrupt, quarantine it if it is corrupt, and return the result of
         the check."""
         good = self.disk.replicas.get(chunk_id)
@@ -154,7 +154,7 @@ class Daemon:
     def scrub(self) -> None:
         """Verify all replicas."""
         for chunk_id in [chunk_id for chunk_id, good in self.disk.replicas.items() if not good]:
-            self.report(chunk_id)
+            self.verify_reported_replica(chunk_id)
 
     def set_current_revision(self, boot: bytes, revision: int) -> None:
         """Set the current metadata revision. A restarted daemon has forgotten at which revisions it acknowledged its
@@ -193,7 +193,7 @@ class Daemon:
         if self.failed:
             raise Unavailable("DiskFailed", "the disk has failed")
 
-    def _clear_fault(self, chunk_id: bytes) -> None:
+    def _clear_replica_fault(self, chunk_id: bytes) -> None:
         self._missing.discard(chunk_id)
         self.disk.quarantined.discard(chunk_id)
         self.disk.damaged.discard(chunk_id)

@@ -56,7 +56,7 @@ class DamageInjector:
 
     def corrupt_replica(self, disk: Disk, chunk_id: bytes) -> bool:
         """Silently corrupt a replica unless the product relies on it. Return whether the replica was corrupted."""
-        if not self._may_destroy(disk, chunk_id):
+        if not self._may_destroy_replica(disk, chunk_id):
             return False
         self._record_damage(disk, chunk_id)
         disk.replicas[chunk_id] = False
@@ -64,7 +64,7 @@ class DamageInjector:
 
     def lose_replica(self, disk: Disk, chunk_id: bytes) -> bool:
         """Silently delete a replica unless the product relies on it. Return whether the replica was deleted."""
-        if not self._may_destroy(disk, chunk_id):
+        if not self._may_destroy_replica(disk, chunk_id):
             return False
         self._record_damage(disk, chunk_id)
         del disk.replicas[chunk_id]
@@ -73,7 +73,7 @@ class DamageInjector:
     def lose_disk(self, disk: Disk) -> bool:
         """Destroy an entire disk unless the product relies on one of its replicas. Return whether the disk was
         destroyed."""
-        if not all(self._may_destroy(disk, chunk_id) for chunk_id in disk.replicas):
+        if not all(self._may_destroy_replica(disk, chunk_id) for chunk_id in disk.replicas):
             return False
         for chunk_id in disk.replicas:
             self._record_damage(disk, chunk_id)
@@ -87,7 +87,7 @@ class DamageInjector:
             if chunk_id in upload.chunk_ids:
                 upload.damaged_chunks.add(chunk_id)
 
-    def _may_destroy(self, disk: Disk, chunk_id: bytes) -> bool:
+    def _may_destroy_replica(self, disk: Disk, chunk_id: bytes) -> bool:
         if not disk.replicas[chunk_id]:
             return True
         if disk.relied_on.get(chunk_id, -math.inf) > trio.current_time() - RELIED_ON_S:

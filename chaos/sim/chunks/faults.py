@@ -60,7 +60,7 @@ class ChunkFaultInjector:
             daemon.disk.capacity = float("inf")
             if (daemon.failed or not daemon.running) and not daemon.disk.lost:
                 daemon.start()
-            self._world.deliver_later(self._random_end_time(SCRUB_S), daemon.scrub)
+            self._world.deliver_message_later(self._random_end_time(SCRUB_S), daemon.scrub)
 
     # ---- daemons and disks
 
@@ -84,7 +84,7 @@ class ChunkFaultInjector:
             if not daemon.running and not daemon.disk.lost:
                 daemon.start()
 
-        self._world.deliver_later(self._random_end_time(2 * TIMINGS.absent_after_s), start)
+        self._world.deliver_message_later(self._random_end_time(2 * TIMINGS.absent_after_s), start)
 
     def _pause_daemon(self) -> None:
         self._random_daemon().paused_until = self._random_end_time(8)
@@ -111,7 +111,7 @@ class ChunkFaultInjector:
         """Make a random disk reject writes until its daemon is restarted."""
         daemon = self._random_daemon()
         daemon.failed = True
-        self._world.deliver_later(self._random_end_time(15), daemon.restart_if_failed)
+        self._world.deliver_message_later(self._random_end_time(15), daemon.restart_if_disk_failed)
 
     def _fill_disk(self) -> None:
         disk = self._random_daemon().disk
@@ -120,7 +120,7 @@ class ChunkFaultInjector:
         def empty() -> None:
             disk.capacity = float("inf")
 
-        self._world.deliver_later(self._random_end_time(20), empty)
+        self._world.deliver_message_later(self._random_end_time(20), empty)
 
     def _corrupt_replicas(self) -> None:
         """Corrupt some chunks on all disks but one."""

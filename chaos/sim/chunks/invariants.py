@@ -60,7 +60,7 @@ class InvariantChecker:
         self.rows: dict[bytes, dict[bytes, Chunk]] = {}
         """The metadata rows of the chunks, keyed by chunk id and then by redundancy scheme."""
 
-    def on_change(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
+    def on_rows_changed(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
         """Check the invariants after a command has changed the chunk rows or disk rows with these keys."""
         referenced = []
         for key in keys:
@@ -98,16 +98,16 @@ class InvariantChecker:
         before = self.registered
         self.registered = {disk.disk_id: disk for disk in all_disks(rows) if disk.state != "removed"}
         if before.keys() != self.registered.keys():
-            self.check_all()
+            self.check_all_chunks()
 
-    def on_deleted(self, disk: Disk, chunk_id: bytes) -> None:
+    def on_replica_deleted(self, disk: Disk, chunk_id: bytes) -> None:
         """Check the invariants of a chunk after a daemon has deleted one of its replicas."""
         self._world.counts["deleted replicas"] += 1
         for chunk in self.rows.get(chunk_id, {}).values():
             if chunk.count:
                 self._check_chunk(chunk_id, chunk)
 
-    def check_all(self) -> None:
+    def check_all_chunks(self) -> None:
         """Check every referenced chunk."""
         for chunk_id, schemes in self.rows.items():
             for chunk in schemes.values():
@@ -127,10 +127,10 @@ class InvariantChecker:
                     f"although the metadata lists it there: {chunk}",
                 )
         if not is_good:
-            self._check_durable(chunk_id, chunk)
+            self._check_chunk_durability(chunk_id, chunk)
 
-    def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
-        if not self.is_readable(chunk_id):
+    def _check_chunk_durability(self, chunk_id: bytes, chunk: Chunk) -> None:
+        if not self.is_chunk_readable(chunk_id):
             self._world.fail("durability", f"no intact replica of chunk {chunk_id.hex()[:8]} is left: {chunk}")
 
     def _check_dropped_replicas(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
@@ -155,7 +155,7 @@ class InvariantChecker:
         """Return the ids of the disks that store an intact replica of the chunk."""
         return [disk.disk_id for disk in self.disks.values() if disk.replicas.get(chunk_id) and not disk.lost]
 
-    def is_readable(self, chunk_id: bytes) -> bool:
+    def is_chunk_readable(self, chunk_id: bytes) -> bool:
         """Return whether the chunk's data can still be read from the disks."""
         return bool(self.disks_with_intact_replica(chunk_id))
 
@@ -219,7 +219,7 @@ class InvariantChecker:
         active = [disk for disk in self.registered.values() if disk.state == "active"]
         return [disk.disk_id for disk in rank_disks(chunk_id, active)[: parse_scheme(scheme).disks]]
 
-    def unsettled_reason(self, rows: MemoryRows) -> str | None:
+    def why_not_in_final_state(self, rows: MemoryRows) -> str | None:
         """Describe how the cluster still differs from its expected final state (each chunk intact on the right disks,
         and no garbage), or return None if it does not differ."""
         for kind in (Kind.TRASH, Kind.ZERO, Kind.CONVERSION, Kind.UPLOAD):

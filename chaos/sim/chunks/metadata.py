@@ -19,7 +19,7 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import AuthorizedObjects, Batch, Envelope
 from metaraft.protocol.feed import ChangeOrigin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
@@ -81,7 +81,7 @@ class SimulatedMetadata:
         """Return the newest revision number of the metadata."""
         return self._machine.revision()
 
-    def answer(self, query: AnyQuery) -> QueryResult:
+    def answer_query(self, query: AnyQuery) -> QueryResult:
         """Run a query, and return its result."""
         return _decode_answer.decode(
             run_query(self.rows, _encode(QueryRequest(DEFAULT_SPACE, query)), ROWS_MAX).encoded
@@ -120,7 +120,7 @@ class MetadataClient:
         not_after_ms = world.now_ms + int(1000 * (deadline - trio.current_time())) + 1000
         envelope = _encode(
             Envelope(
-                version=max(required_level(known), 2 if access_revision else 1),
+                version=max(required_feature_level(known), 2 if access_revision else 1),
                 space=DEFAULT_SPACE,
                 key=key or world.random.randbytes(16),
                 not_after_ms=not_after_ms,
@@ -132,22 +132,22 @@ class MetadataClient:
                 origin=origin,
             )
         )
-        arrives = self._arrival_time()
+        arrives = self._message_arrival_time()
         try:
-            await self._wait_for_arrival(arrives, deadline)
+            await self._wait_for_message_arrival(arrives, deadline)
         except trio.Cancelled:
-            if world.fault_chance(0.5):
-                world.deliver_later(arrives, lambda: state.apply(known, envelope))
+            if world.should_inject_fault(0.5):
+                world.deliver_message_later(arrives, lambda: state.apply(known, envelope))
             raise
-        if world.fault_chance(0.01):
+        if world.should_inject_fault(0.01):
             fate = world.random.random()
             if fate < 0.3:
                 state.apply(known, envelope)
             elif fate < 0.8:
-                world.deliver_later(arrives + 3 * world.random.random(), lambda: state.apply(known, envelope))
+                world.deliver_message_later(arrives + 3 * world.random.random(), lambda: state.apply(known, envelope))
             raise OutcomeUnknown("OutcomeUnknown", "the command may have been applied")
         result = state.apply(known, envelope)
-        if world.fault_chance(0.05):
+        if world.should_inject_fault(0.05):
             await self._world.clock.sleep(world.random_message_delay())
         await self._process.wait_until_resumed()
         if isinstance(result, Failed):
@@ -156,16 +156,16 @@ class MetadataClient:
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
         """Run a query after a simulated delay. The result reflects every command that was applied before the call."""
-        await self._wait_for_arrival(self._arrival_time(), deadline)
-        answer = self._state.answer(cast(AnyQuery, query))
-        if self._world.fault_chance(0.05):
+        await self._wait_for_message_arrival(self._message_arrival_time(), deadline)
+        answer = self._state.answer_query(cast(AnyQuery, query))
+        if self._world.should_inject_fault(0.05):
             await self._world.clock.sleep(self._world.random_message_delay())
         await self._process.wait_until_resumed()
         if isinstance(answer, Failed):
             raise _to_exception(answer)
         return cast(A, answer)
 
-    def _arrival_time(self) -> float:
+    def _message_arrival_time(self) -> float:
         """Return the time at which a message that is sent now reaches the leader."""
         return max(
             trio.current_time() + self._world.random_message_delay(),
@@ -173,7 +173,7 @@ class MetadataClient:
             self._state.available_from,
         )
 
-    async def _wait_for_arrival(self, arrives: float, deadline: float) -> None:
+    async def _wait_for_message_arrival(self, arrives: float, deadline: float) -> None:
         await self._world.clock.sleep_until(min(arrives, deadline))
         if arrives > deadline:
             raise Unavailable("NoQuorum", "no leader responded before the deadline")

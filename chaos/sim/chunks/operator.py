@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from api.core.data.space import disks_in_use
 from api.operator.admin.action import Admin
-from api.operator.admin.disks.add import apply_addition, plan_addition
-from api.operator.admin.disks.change import apply_change, plan_change, plan_drain
-from api.operator.admin.disks.movement import why_coding_is_unsupported
-from api.operator.admin.disks.remove import apply_removal, plan_removal
-from api.operator.admin.disks.replace import apply_replacement, plan_replacement
+from api.operator.admin.disks.add import apply_disk_addition, plan_disk_addition
+from api.operator.admin.disks.change import apply_disk_change, plan_disk_change, plan_drain
+from api.operator.admin.disks.movement import why_disks_cannot_hold_schemes
+from api.operator.admin.disks.remove import apply_disk_removal, plan_removal
+from api.operator.admin.disks.replace import apply_disk_replacement, plan_disk_replacement
 from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
@@ -53,7 +53,7 @@ class Operator:
         """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._admin.nodes.run)
-            await self._admin.nodes.wait_registered()
+            await self._admin.nodes.wait_until_disks_registered()
             for name, copies in BUCKETS.items():
                 await self._admin.meta.commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
                 # The quota is never reached. It is set so that the checker can verify the usage that the quota tracks.
@@ -99,22 +99,22 @@ class Operator:
         await self._retry_until_success(lambda: self._register(disk))
 
     async def _register(self, disk: Disk) -> None:
-        await apply_addition(
-            self._admin.meta, plan_addition(self._world.config, (await self._admin.read_space()).disks, disk)
+        await apply_disk_addition(
+            self._admin.meta, plan_disk_addition(self._world.config, (await self._admin.read_space()).disks, disk)
         )
 
     async def _remove_node(self) -> None:
         """Drain a node, and remove it when it has no chunks left."""
         disk, disks = await self._pick_dispensable_disk(ACTIVE_DISKS_MIN), (await self._admin.read_space()).disks
-        if disk is None or await why_coding_is_unsupported(self._admin, disks, replace(disk, state="removed")):
+        if disk is None or await why_disks_cannot_hold_schemes(self._admin, disks, replace(disk, state="removed")):
             return
         # Also checks that erasure coding stays possible during the drain, while the draining disk still counts for its
         # zone.
-        if await why_coding_is_unsupported(self._admin, disks, replace(disk, weight=0)):
+        if await why_disks_cannot_hold_schemes(self._admin, disks, replace(disk, weight=0)):
             return
         plan = await plan_drain(self._admin, disk.node)
         # Forces the drain, because simulated disks report no free bytes.
-        await self._retry_until_success(lambda: apply_change(self._admin, plan, force=True))
+        await self._retry_until_success(lambda: apply_disk_change(self._admin, plan, force=True))
         await self._retry_until_success(lambda: self._remove_drained_node(disk.node))
         daemon = self._cluster.daemons[disk.node]
         daemon.stop()
@@ -124,19 +124,19 @@ class Operator:
         plan = await plan_removal(self._admin, name)
         if plan.report.chunks:  # the simulator destroys a removed disk, so it must be empty first
             raise Refused("NotDrained", f"{name} still stores {plan.report.chunks} chunks")
-        await apply_removal(self._admin, plan)
+        await apply_disk_removal(self._admin, plan)
 
     async def _change_weight(self) -> None:
         disk = self._world.random.choice(disks_in_use(await self._admin.read_space()))
-        plan = await plan_change(self._admin, disk.node, weight=self._world.random.choice((50, 100, 200)))
-        await apply_change(self._admin, plan)
+        plan = await plan_disk_change(self._admin, disk.node, weight=self._world.random.choice((50, 100, 200)))
+        await apply_disk_change(self._admin, plan)
 
     async def _change_zone(self) -> None:
         disk = await self._pick_dispensable_disk(0)
         if disk is not None:
-            plan = await plan_change(self._admin, disk.node, zone=f"zone{self._world.random.randrange(ZONES)}")
+            plan = await plan_disk_change(self._admin, disk.node, zone=f"zone{self._world.random.randrange(ZONES)}")
             if plan.risk is None:
-                await self._retry_until_success(lambda: apply_change(self._admin, plan))
+                await self._retry_until_success(lambda: apply_disk_change(self._admin, plan))
 
     async def _drain_too_much(self) -> None:
         """Drain all zones but the largest by force, and cancel these drains later."""
@@ -176,11 +176,11 @@ class Operator:
         await self._retry_until_success(lambda: self._register_replacement(daemon.node))
 
     async def _register_replacement(self, node: ChunkdConfig) -> None:
-        plan = await plan_replacement(self._admin, node)
+        plan = await plan_disk_replacement(self._admin, node)
         if plan.found is None:
             raise Unavailable("NotStarted", "the disk cannot be replaced yet")
         if plan.found != plan.old.disk_id:
-            await apply_replacement(self._admin, plan, plan.found)
+            await apply_disk_replacement(self._admin, plan, plan.found)
 
     async def _retry_until_success(self, change: Callable[[], Awaitable[object]]) -> None:
         """Repeat a change until it succeeds."""

@@ -30,7 +30,7 @@ class StripeChecker(InvariantChecker):
         self._scheme = scheme_bytes(stripes.scheme)
 
     @override
-    def is_readable(self, chunk_id: bytes) -> bool:
+    def is_chunk_readable(self, chunk_id: bytes) -> bool:
         return (
             sum(bool(self.disks_with_intact_replica(name)) for name in self._stripes.ids[chunk_id])
             >= self._stripes.scheme.k
@@ -54,8 +54,8 @@ class StripeChecker(InvariantChecker):
         return {name: self.rows[name][self._scheme] for name in self._stripes.ids[stripe_id] if name in self.rows}
 
     @override
-    def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
-        if not self.disks_with_intact_replica(chunk_id) and not self.is_readable(chunk.stripe):
+    def _check_chunk_durability(self, chunk_id: bytes, chunk: Chunk) -> None:
+        if not self.disks_with_intact_replica(chunk_id) and not self.is_chunk_readable(chunk.stripe):
             self._world.fail("durability", f"too few intact fragments of stripe {chunk.stripe.hex()[:8]} are left")
 
     @override

@@ -68,25 +68,25 @@ class Uploader:
         """
         world = self._world
         with self._damage.protect_upload(chunk_ids):
-            async with self._store_pending(chunk_ids, scheme) as stored:
-                if world.fault_chance(0.03):
+            async with self._store_pending_chunks(chunk_ids, scheme) as stored:
+                if world.should_inject_fault(0.03):
                     return None
                 call = self._commits.with_new_deadline(Call(_PRINCIPAL, trio.current_time(), ""))
-                return await self._commits.commit_stored(stored, lambda: build(stored), call, None)
+                return await self._commits.commit_with_stored_chunks(stored, lambda: build(stored), call, None)
 
     @asynccontextmanager
-    async def _store_pending(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[StoredBody]:
+    async def _store_pending_chunks(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[StoredBody]:
         """Store chunks and keep them pending during the context, like `api.core.data.writer.Writer.store`."""
         assert self._shared is not None, "Uploader.run must be started before an upload"
         pending = PendingChunks(self._shared, scheme, space=1, trace_id="")
         renewal = trio.CancelScope()
         stored: StoredBody | None = None
         try:
-            await pending.check_disks()
-            slow = self._world.fault_chance(0.02)
+            await pending.check_enough_disks()
+            slow = self._world.should_inject_fault(0.02)
             # The uploads that skip this branch need no renewal of their chunks, or simulate a stalled writer.
             if slow and self._world.chance(0.5):
-                self._shared.nursery.start_soon(self._renew, pending, renewal)
+                self._shared.nursery.start_soon(self._renew_pending_chunks, pending, renewal)
             await self._replicate_chunks(pending, chunk_ids, slow=slow)
             refs = tuple(ChunkRef(chunk_id, 0, CHUNK_BYTES, CHUNK_BYTES) for chunk_id in chunk_ids)
             received = ReceivedBody(CHUNK_BYTES * len(refs), _DIGESTS, None, refs)
@@ -97,7 +97,7 @@ class Uploader:
             if stored is None or not stored.is_committed:
                 pending.abandon(is_refused=False)
 
-    async def _renew(self, pending: PendingChunks, scope: trio.CancelScope) -> None:
+    async def _renew_pending_chunks(self, pending: PendingChunks, scope: trio.CancelScope) -> None:
         with scope:
             await pending.keep_protected_from_gc()
 

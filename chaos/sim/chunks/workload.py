@@ -73,7 +73,7 @@ class Workload:
             share = ARCHIVE_SHARE if world.counts["operations"] > ARCHIVE_FILLED else 0.5
             bucket = ARCHIVE if world.chance(share) else random.choice(self._names)
             key = str(random.randrange(KEYS))
-            scope = trio.move_on_after(0.1 * random.random()) if world.fault_chance(0.03) else nullcontext()
+            scope = trio.move_on_after(0.1 * random.random()) if world.should_inject_fault(0.03) else nullcontext()
             with scope:  # some clients disconnect, at any step
                 try:
                     await operation(bucket, key)
@@ -126,7 +126,7 @@ class Workload:
         pause_s = TIMINGS.horizon_full_s / len(chunk_ids) if chunk_ids and self._world.chance(0.1) else 0.01
         for chunk_id in chunk_ids:
             await self._world.clock.sleep(pause_s * self._world.random.random())
-            if not self._checker.is_readable(chunk_id):
+            if not self._checker.is_chunk_readable(chunk_id):
                 after = trio.current_time() - began
                 self._world.fail(
                     "readability",

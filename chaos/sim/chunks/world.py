@@ -91,7 +91,7 @@ class World:
         """Return True with the given probability."""
         return self.random.random() < probability
 
-    def fault_chance(self, probability: float) -> bool:
+    def should_inject_fault(self, probability: float) -> bool:
         """Return True with the given probability while faults are injected, and False at other times."""
         return self.is_faulty and self.random.random() < probability
 
@@ -103,12 +103,12 @@ class World:
             return self.random.random() * (TIMINGS.horizon_s / 2 if draw < 0.001 else 1.0)
         return 0.001 + 0.02 * draw * draw
 
-    def deliver_later(self, at: float, message: Callable[[], object]) -> None:
+    def deliver_message_later(self, at: float, message: Callable[[], object]) -> None:
         """Deliver a message whose sender does not wait for the result."""
         self.late_messages += 1
-        self._nursery.start_soon(self._deliver, at, message)
+        self._nursery.start_soon(self._deliver_message, at, message)
 
-    async def _deliver(self, at: float, message: Callable[[], object]) -> None:
+    async def _deliver_message(self, at: float, message: Callable[[], object]) -> None:
         await self.clock.sleep_until(at)
         self.late_messages -= 1
         with suppress(TrilithError):
@@ -146,7 +146,7 @@ class Process:
         self._cut_off[daemon] = until
         self._cuts[daemon] += 1
 
-    def can_reach(self, daemon: str) -> bool:
+    def can_reach_daemon(self, daemon: str) -> bool:
         """Return whether the process can currently connect to the daemon."""
         return self._cut_off.get(daemon, -math.inf) <= trio.current_time()
 

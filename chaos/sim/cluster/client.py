@@ -119,11 +119,11 @@ class Client:
         member, channel = self.cluster.members[step.slot], self._channels[step.slot]
         remaining_s = step.until - self.world.now
         call = channel.incoming, self._on_response, self._last_sent, step.method, step.body, remaining_s
-        self.cluster.network.send(channel.outgoing, len(step.body), member.deliver, Process.handle_call, *call)
+        self.cluster.network.send(channel.outgoing, len(step.body), member.deliver_message, Process.handle_call, *call)
         self.world.schedule(remaining_s, self._on_timeout, self._last_sent)
 
     def _on_connection_changed(self, slot: int, connected: bool) -> None:
-        self._members.connection_changed(slot, connected)
+        self._members.record_connection_state(slot, connected)
         if not connected and self._sent is not None and self._sent[1] == slot:
             self._on_attempt_failed(connection_lost_error(f"S{slot}", sent=True))
 
@@ -153,12 +153,12 @@ class Client:
                 return
             result = call.record_response(body, self.world.now)
             if method == Method.COMMIT and result is not None:
-                checker.on_acknowledged(self._request.key, bytes(decode_commit_response(body).result))
+                checker.on_command_acknowledged(self._request.key, bytes(decode_commit_response(body).result))
                 self._finish_call(result)
                 return
         except TrilithError as error:  # the state machine refused the request, or has forgotten its result
             if isinstance(call, CommitCall) and not isinstance(error, OutcomeUnknown):
-                checker.on_acknowledged(self._request.key, bytes(decode_commit_response(body).result))
+                checker.on_command_acknowledged(self._request.key, bytes(decode_commit_response(body).result))
             self._finish_call(error, by_state_machine=True)
             return
         self._continue_call(self.calls)
@@ -185,7 +185,7 @@ class Client:
                 and not by_state_machine
                 and request.key not in self._keys_with_unknown_outcome
             ):
-                self.cluster.checker.on_reported_as_failed(request.key)
+                self.cluster.checker.on_command_reported_as_failed(request.key)
         else:
             self.world.trace(self.name, "receives {}", outcome)
         again = self._workload.record_outcome(request, outcome)

@@ -53,7 +53,7 @@ class Cluster(Environment):
         """Undo all network, disk and process faults, and start the members that are down."""
         self.world.trace("--", "all faults are stopped")
         self.low_on_space.clear()
-        self.network.repair()
+        self.network.undo_network_faults()
         for member in self.members.values():
             member.sync_s = 0.001
             member.crash_after = member.sync_crash_after = None
@@ -80,7 +80,7 @@ class Cluster(Environment):
         ]
         return max(leaders)[1] if leaders else None
 
-    def agreed_leader(self) -> int | None:
+    def leader_followed_by_all(self) -> int | None:
         """Return the slot of the leader that all members follow in the same term, or None if they do not agree on
         one."""
         views = {
@@ -88,7 +88,7 @@ class Cluster(Environment):
         }
         return views.pop()[0] if len(views) == 1 else None
 
-    def describe_divergence(self) -> str | None:
+    def describe_member_differences(self) -> str | None:
         """Describe how the members differ from each other or from the committed log. Return None if they all agree."""
         running = self._member_processes_if_all_running()
         if running is None:
@@ -125,10 +125,10 @@ class Cluster(Environment):
             self.clients[0].start_final_call()
         return False
 
-    def heal_and_check(self) -> None:
+    def heal_faults_and_check_recovery(self) -> None:
         """Stop all faults, and check that the cluster recovers completely in time. Raises Violation if it does not."""
         self.heal()
-        if not self.run_until(ELECTION_DEADLINE_S, lambda: self.agreed_leader() is not None):
+        if not self.run_until(ELECTION_DEADLINE_S, lambda: self.leader_followed_by_all() is not None):
             statuses = [process.logic.status for process in self.running_processes()]
             raise Violation(
                 "liveness",
@@ -145,10 +145,10 @@ class Cluster(Environment):
         if not self.run_until(ELECTION_DEADLINE_S, lambda: self._probe_for_new_acknowledgement(before)):
             raise Violation("liveness", f"no new command was acknowledged within {ELECTION_DEADLINE_S} s")
         if not self.run_until(
-            CONVERGENCE_DEADLINE_S - (self.world.now - begin), lambda: self.describe_divergence() is None
+            CONVERGENCE_DEADLINE_S - (self.world.now - begin), lambda: self.describe_member_differences() is None
         ):
             raise Violation(
                 "liveness",
                 f"the members still differ {CONVERGENCE_DEADLINE_S} s after the last fault: "
-                f"{self.describe_divergence()}",
+                f"{self.describe_member_differences()}",
             )

@@ -60,7 +60,7 @@ class UndoableRows(MemoryRows):
         self.changes: _Changes = []
 
     @classmethod
-    def copy_of(cls, rows: MemoryRows) -> "UndoableRows":
+    def copy_of_rows(cls, rows: MemoryRows) -> "UndoableRows":
         """Return an independent copy of `rows`."""
         other = cls()
         other._values, other._keys, other.set_hash = dict(rows._values), list(rows._keys), rows.set_hash
@@ -131,7 +131,7 @@ class Database:
             assert entry.index == applied + 1, "log entries must be applied in order, without a gap"
             applied = entry.index
             if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-                self._machine.change_members(entry.index, entry.data, founders)
+                self._machine.apply_membership_change(entry.index, entry.data, founders)
             results.append(self._machine.apply(entry.data) if is_command_batch(entry.data) else [])
         self._machine.flush()
         self.rows.put(_APPLIED_KEY, applied.to_bytes(8, "big"))

@@ -87,33 +87,33 @@ class DirectReader:
                 pass
         checker = self._cluster.checker
         self._must_see = max(checker.seen_index, checker.applied_index)
-        self._confirm_and_read()
+        self._read_if_database_is_current()
 
-    def _confirm_and_read(self) -> None:
-        self._read_notices([])
+    def _read_if_database_is_current(self) -> None:
+        self._read_published_statuses([])
 
-    def _read_notices(self, found: list[Notice | None]) -> None:
+    def _read_published_statuses(self, found: list[Notice | None]) -> None:
         processes = [*self._processes.values()]
         while len(found) < len(processes):
             found.append(notices.decode_notice(processes[len(found)].notice))
-            if self._maybe_pause(self._read_notices, found):
+            if self._maybe_pause_before_step(self._read_published_statuses, found):
                 return
         leader = notices.find_readable_local_member(found, len(found), self._query.key, -inf)
         if leader is None or self.has_lost_a_member():
             self._cluster.count("direct reads that fell back to the leader")
             self.schedule_next_read()
-        elif not self._maybe_pause(self._read_database, processes[leader]):
+        elif not self._maybe_pause_before_step(self._read_database, processes[leader]):
             self._read_database(processes[leader])
 
     def _read_database(self, process: Process) -> None:
         if not process.lost_power:  # a power cut also stops the reader, which runs on the same host
-            self._check_answer(process, self._run_query_on(process))
+            self._check_answer(process, self._run_query_on_member(process))
         self.schedule_next_read()
 
     def _sent_query(self) -> GetObject | ListObjects:
         return self._query
 
-    def _run_query_on(self, process: Process) -> QueryResult:
+    def _run_query_on_member(self, process: Process) -> QueryResult:
         request = encode(QueryRequest(DEFAULT_SPACE, self._sent_query()))
         return _decode_answer.decode(process.database.run_query_nowait(request).encoded)
 
@@ -124,7 +124,7 @@ class DirectReader:
             self._world.trace(self._name, "reads the database of {} directly", process.member.name)
             raise
 
-    def _maybe_pause[T](self, step: Callable[[T], None], argument: T) -> bool:
+    def _maybe_pause_before_step[T](self, step: Callable[[T], None], argument: T) -> bool:
         """With a small probability, schedule `step` to run after a pause and return True. Otherwise return False."""
         if self._random.random() >= PAUSE_PROBABILITY:
             return False
@@ -138,7 +138,7 @@ class LocalMemberReader(DirectReader):
 
     _local: Process
 
-    def _confirm_and_read(self) -> None:
+    def _read_if_database_is_current(self) -> None:
         running = [member.process for member in self._cluster.members.values() if member.process is not None]
         if not running:
             self.schedule_next_read()
@@ -147,14 +147,16 @@ class LocalMemberReader(DirectReader):
         self._local, *others = running
         own = notices.decode_notice(self._local.notice)
         assert own is not None, "a notice cannot be partly written in the simulation"
-        self._request_notices((own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))]))
+        self._request_member_statuses(
+            (own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))])
+        )
 
-    def _request_notices(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
+    def _request_member_statuses(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
         own, found, others = state
         while others:
             if (process := others.pop()).member.process is process:
-                found.append(notices.decode_notice(process.notice_for_remote_reader(own.applied)))
-            if self._maybe_pause(self._request_notices, state):
+                found.append(notices.decode_notice(process.status_for_remote_reader(own.applied)))
+            if self._maybe_pause_before_step(self._request_member_statuses, state):
                 return
         if notices.find_readable_local_member([own, *found], 1, self._query.key, -inf) is None:
             self._cluster.count("direct reads that fell back to the leader")
@@ -172,7 +174,7 @@ class RemoteReader(DirectReader):
     _found: list[Notice | None]
     _answer: QueryResult
 
-    def _confirm_and_read(self) -> None:
+    def _read_if_database_is_current(self) -> None:
         running = [member.process for member in self._cluster.members.values() if member.process is not None]
         if not running:
             self.schedule_next_read()
@@ -185,7 +187,7 @@ class RemoteReader(DirectReader):
         while calls:
             if (process := calls.pop()).member.process is process:
                 self._collect_response(process)
-            if self._maybe_pause(self._call_members, calls):
+            if self._maybe_pause_before_step(self._call_members, calls):
                 return
         if notices.is_leader_answer_current(self._found, self._query.key, -inf):
             self._cluster.count("direct reads answered by the leader")
@@ -195,9 +197,9 @@ class RemoteReader(DirectReader):
         self.schedule_next_read()
 
     def _collect_response(self, process: Process) -> None:
-        notice = notices.decode_notice(process.notice_for_remote_reader(process.database.applied))
+        notice = notices.decode_notice(process.status_for_remote_reader(process.database.applied))
         if process is self._queried_process:
-            self._found[0], self._answer = notice, self._run_query_on(process)
+            self._found[0], self._answer = notice, self._run_query_on_member(process)
         else:
             self._found.append(notice)
 
@@ -213,20 +215,20 @@ class ListingReader(DirectReader):
     def _sent_query(self) -> ListObjects:
         return ListObjects(self._query.bucket)
 
-    def _confirm_and_read(self) -> None:
+    def _read_if_database_is_current(self) -> None:
         asked = self._random.sample([*self._processes.values()], self._random.randint(0, len(self._processes)))
-        self._collect_notices_and_list((asked, []))
+        self._collect_statuses_and_list_keys((asked, []))
 
-    def _collect_notices_and_list(self, state: tuple[list[Process], list[Notice | None]]) -> None:
+    def _collect_statuses_and_list_keys(self, state: tuple[list[Process], list[Notice | None]]) -> None:
         asked, found = state
         while asked:
             if (process := asked.pop()).member.process is process:
                 found.append(notices.decode_notice(process.notice))
-            if self._maybe_pause(self._collect_notices_and_list, state):
+            if self._maybe_pause_before_step(self._collect_statuses_and_list_keys, state):
                 return
         if (index := notices.confirmed_read_index(found, -inf)) is not None:
             process = self._random.choice([*self._processes.values()])
-            if notices.has_applied(notices.decode_notice(process.notice), index):
+            if notices.has_member_applied_index(notices.decode_notice(process.notice), index):
                 self._cluster.count("direct listings")
                 self._read_database(process)
                 return

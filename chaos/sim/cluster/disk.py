@@ -31,7 +31,7 @@ class _File:
         other.cache, other.durable, other.pending = bytearray(self.cache), bytearray(self.durable), list(self.pending)
         return other
 
-    def after_power_cut(self, keep: SurvivingBytes) -> "_File":
+    def copy_after_power_cut(self, keep: SurvivingBytes) -> "_File":
         other = _File()
         other.durable[:] = self.durable
         for offset, data in self.pending:
@@ -223,7 +223,7 @@ class MemoryDisk(Disk):
                     names[target] = self.names_cached.get(target) or _File()
                 case _:
                     names.pop(target, None)
-        survivors = {at: file.after_power_cut(keep) for at, file in self._files().items()}
+        survivors = {at: file.copy_after_power_cut(keep) for at, file in self._files().items()}
         other.names_cached = {path: survivors[id(file)] for path, file in names.items() if id(file) in survivors}
         other.names_durable = dict(other.names_cached)
         return other

@@ -14,7 +14,7 @@ from chaos.sim.oracle.model import ROWS_MAX
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.server.step import SECOND_BATCH_COMMANDS_MIN
-from metaraft.snapshot.log_retention import RetentionLimits
+from metaraft.snapshot.log_retention import LogRetentionLimits
 
 SIZES = (1, 3, 3, 5)
 """The cluster sizes from which a seed picks. A repeated size is picked more often."""
@@ -47,9 +47,9 @@ TAIL_BYTES_MAX = 64 * MIB
 for the entire log."""
 
 
-def log_retention_allowance(tail_bytes: int) -> RetentionLimits:
+def log_retention_limits(tail_bytes: int) -> LogRetentionLimits:
     """Return the log retention limits of a member that is configured to retain `tail_bytes` of its log."""
-    return RetentionLimits(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
+    return LogRetentionLimits(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
 
 
 def initial_incarnation(slot: int) -> str:
@@ -93,7 +93,7 @@ class Environment:
         tail_bytes = (
             (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(SHORT_TAIL_SHARE) else (TAIL_BYTES_MAX,)
         )
-        self.allowances = {slot: log_retention_allowance(draw.choice(tail_bytes)) for slot in self.slots}
+        self.allowances = {slot: log_retention_limits(draw.choice(tail_bytes)) for slot in self.slots}
         """How much Raft log each member retains for lagging members, keyed by the member's slot number."""
         self.verify_extra_s = 0.0
         """How much longer than usual a member takes to verify a snapshot."""
@@ -106,9 +106,9 @@ class Environment:
         self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)
         if self.colliding:
-            self.network.slow_down(self.slots, COLLIDING_DELAY_S / 2, COLLIDING_DELAY_S)
+            self.network.set_latency_between_hosts(self.slots, COLLIDING_DELAY_S / 2, COLLIDING_DELAY_S)
         if self.scripted:
-            self.network.slow_down(self.slots, SCRIPTED_DELAY_S, 0.0)
+            self.network.set_latency_between_hosts(self.slots, SCRIPTED_DELAY_S, 0.0)
 
     def count(self, what: str) -> None:
         """Count an event for the report."""

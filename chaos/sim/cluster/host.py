@@ -35,9 +35,9 @@ class Machine[P: HostedProcess]:
             self.paused = False
             self.world.trace(self.name, "resumes")
             if self.process is not None:
-                self.process.run_deferred()
+                self.process.run_deferred_calls()
 
-    def deliver(self, pid: int, handle: Callable[..., None], *arguments: object) -> None:
+    def deliver_message(self, pid: int, handle: Callable[..., None], *arguments: object) -> None:
         """Deliver a message by calling the method `handle` on process `pid`, unless that process has exited."""
         if self.process is not None and self.process.pid == pid:
             self.process.run(handle, self.process, *arguments)
@@ -78,7 +78,7 @@ class HostedProcess:
         else:
             callback(*arguments)
 
-    def run_deferred(self) -> None:
+    def run_deferred_calls(self) -> None:
         """Schedule all calls that were deferred while the process was paused."""
         deferred, self._deferred = self._deferred, []
         for callback, arguments in deferred:

@@ -70,7 +70,8 @@ class MemberProcess(HostedProcess, ABC):
             skim=True,
         )
         if member.flipped_bit is not None:
-            self.journal.verify_from(0)  # a real member detects corruption in applied entries only when it reads them
+            # A real member detects corruption in applied entries only when it reads them.
+            self.journal.verify_segments_from_index(0)
         self.journal.attach_model(cluster.checker.journal_models[member.slot], cluster.checker)
         cluster.checker.on_journal_opened(member.slot, self.journal)
         finish_snapshot_install(MEMBER_DIRECTORY, self.journal, member.disk)
@@ -166,9 +167,9 @@ class Member[P: MemberProcess](Machine[P]):
     def install_snapshot(self, name: str) -> None:
         """Replace the database rows with the rows of a snapshot."""
         snapshot = self.snapshots[name]
-        self.database, self.rows = name, UndoableRows.copy_of(snapshot.rows)
+        self.database, self.rows = name, UndoableRows.copy_of_rows(snapshot.rows)
         self.cluster.count("snapshots installed")
-        self.cluster.checker.on_applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
+        self.cluster.checker.on_entries_applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
 
     def restart(self, process: P) -> None:
         """Restart the process immediately, as the supervisor does when a member exits to install a snapshot."""

@@ -193,7 +193,7 @@ class Network:
                     continue
                 if late:
                     frame.lost = True
-                    self.world.schedule(late, self._deliver, stream, frame)
+                    self.world.schedule(late, self._deliver_frame, stream, frame)
             for frame in (*stream.arrived, *stream.in_flight):
                 if (
                     channel.sender.host < FIRST_CLIENT
@@ -201,11 +201,13 @@ class Network:
                     and self.world.chance(self.duplicate_probability)
                 ):
                     self._count("frames delivered twice")
-                    self.world.schedule(self.world.random_delay(2 * STALE_FRAME_DELAY_S), self._deliver, stream, frame)
+                    self.world.schedule(
+                        self.world.random_delay(2 * STALE_FRAME_DELAY_S), self._deliver_frame, stream, frame
+                    )
             stream.in_flight.clear()
         channel.outgoing = channel.incoming = None
 
-    def _deliver(self, stream: Stream, frame: _Frame) -> None:
+    def _deliver_frame(self, stream: Stream, frame: _Frame) -> None:
         frame.deliver(stream.pid, *frame.arguments)
 
     # ---- frames
@@ -222,10 +224,10 @@ class Network:
         frame = _Frame(size, deliver, arguments)
         stream.in_flight.append(frame)
         if not link.closed:
-            self._schedule(stream, frame)
+            self._schedule_frame_arrival(stream, frame)
         return True
 
-    def _schedule(self, stream: Stream, frame: _Frame) -> None:
+    def _schedule_frame_arrival(self, stream: Stream, frame: _Frame) -> None:
         link, world = stream.link, self.world
         frame.scheduled = True
         begin = max(world.now, stream.last_arrival - link.delay_s)
@@ -233,9 +235,9 @@ class Network:
             stream.last_arrival,
             begin + link.delay_s + link.jitter_s * world.random.random() + frame.size / link.bytes_per_s,
         )
-        world.schedule(stream.last_arrival - world.now, self._arrive, stream, frame)
+        world.schedule(stream.last_arrival - world.now, self._on_frame_arrival, stream, frame)
 
-    def _arrive(self, stream: Stream, frame: _Frame) -> None:
+    def _on_frame_arrival(self, stream: Stream, frame: _Frame) -> None:
         if frame.lost:
             return
         if not stream.broken:
@@ -246,11 +248,11 @@ class Network:
         if stream is channel.outgoing and channel.to.pid and stream.pid != channel.to.last_pid:
             self.break_connection(channel, "the remote process has restarted")
             return
-        self._deliver(stream, frame)
+        self._deliver_frame(stream, frame)
 
     # ---- faults
 
-    def slow_down(self, hosts: Iterable[int], delay_s: float, jitter_s: float) -> None:
+    def set_latency_between_hosts(self, hosts: Iterable[int], delay_s: float, jitter_s: float) -> None:
         """Set the latency between these hosts."""
         for sender, to in permutations(hosts, 2):
             link = self.links[sender, to]
@@ -278,10 +280,10 @@ class Network:
             for channel in [channel for channel in self.channels if link in channel.links]:
                 self.break_connection(channel, "the link is blocked")
 
-    def repair(self) -> None:
+    def undo_network_faults(self) -> None:
         """Undo all network faults: open all links and make them fast, also for the frames in flight."""
         self.duplicate_probability = 0.0
-        self.open_all()
+        self.open_all_links()
         for link in self.links.values():
             link.reset()
             for stream in link.streams:
@@ -291,7 +293,7 @@ class Network:
                     frame.lost = True
                     self.send(stream, frame.size, frame.deliver, *frame.arguments)
 
-    def open_all(self) -> None:
+    def open_all_links(self) -> None:
         """Open all links."""
         for sender, to in self.links:
             self.open(sender, to)
@@ -305,7 +307,7 @@ class Network:
         for stream in link.streams:
             for frame in stream.in_flight:
                 if not frame.scheduled:
-                    self._schedule(stream, frame)
+                    self._schedule_frame_arrival(stream, frame)
 
 
 def _host_name(host: int) -> str:

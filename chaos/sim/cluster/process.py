@@ -104,11 +104,11 @@ class Process(MemberProcess):
         status, keys = self.logic.status, self.logic.unapplied.keys
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
-    def notice_for_remote_reader(self, applied: int) -> bytes:
+    def status_for_remote_reader(self, applied: int) -> bytes:
         """Return the encoded status (notice) that this member sends to a direct reader on another host, whose local
         database has applied the log up to index `applied`."""
         return self._notices.encode(
-            self.logic.status, applied, self.logic.unapplied.keys_changed_after(applied), 0.0, offered=True
+            self.logic.status, applied, self.logic.unapplied.keys_changed_after_index(applied), 0.0, offered=True
         )
 
     # ---- messages between members
@@ -128,14 +128,16 @@ class Process(MemberProcess):
 
     def _send_frame(self, slot: int, method: Method, body: bytes) -> None:
         to = self.cluster.members[slot]
-        self.network.send(self.channels[slot].outgoing, len(body), to.deliver, Process.receive, self.slot, method, body)
+        self.network.send(
+            self.channels[slot].outgoing, len(body), to.deliver_message, Process.receive, self.slot, method, body
+        )
 
     def _send_snapshot(self, slot: int, frame: Frame) -> None:
         """Send a frame of a snapshot transfer."""
         self.member.crash_if_scheduled()
         self.world.trace(self.member.name, "to S{}: {}", slot, frame)
         to, stream = self.cluster.members[slot], self.channels[slot].outgoing
-        self.network.send(stream, PIECE_BYTES, to.deliver, Process.receive_snapshot, self.slot, frame)
+        self.network.send(stream, PIECE_BYTES, to.deliver_message, Process.receive_snapshot, self.slot, frame)
 
     def receive_snapshot(self, sender: int, frame: Frame) -> None:
         """Handle a frame of a snapshot transfer."""
@@ -152,8 +154,8 @@ class Process(MemberProcess):
             return
         leader_status, status = decode_leader_update(body), self.logic.status
         if leader_status.term == status.term and sender == status.leader:
-            self.logic.clock.follow_leader(leader_status.state_time_ms, self.world.now)
-            self.snapshots.retention.follow_leader(leader_status, self.world.now)
+            self.logic.clock.adopt_leader_time(leader_status.state_time_ms, self.world.now)
+            self.snapshots.retention.adopt_leader_retention(leader_status, self.world.now)
             self.snapshots.on_leader_status(sender, leader_status)
 
     def _evaluate_health_reports(self) -> None:
@@ -246,7 +248,7 @@ class Process(MemberProcess):
         ready = self.logic.step(inbox, self.world.now, self.member.wall_ms)
         self._publish_status_for_readers()
         self._trace_role_change(before, ready.status)
-        self.cluster.checker.on_step(self.slot, self.pid, ready.status, self.journal)
+        self.cluster.checker.on_ready_loop_step(self.slot, self.pid, ready.status, self.journal)
         if self._lingering and self.logic.awaited_index > self.database.applied:
             self._execute_entries(self._slices)
         self.member.crash_if_scheduled()
@@ -260,7 +262,7 @@ class Process(MemberProcess):
                 self.call_later((tick + 1) * tick_s, self.announce_slow_sync, tick * tick_s)
             self.call_later(sync_s, self._sync, ready)
         else:
-            self._after_sync(ready)
+            self._finish_step_after_sync(ready)
 
     def announce_slow_sync(self, waited_s: float) -> None:
         """Notify the other members that this member is waiting for a slow disk sync."""
@@ -286,15 +288,15 @@ class Process(MemberProcess):
             self.member.crash_after, self.member.sync_crash_after = self.member.sync_crash_after, None
         self.journal.sync()
         self.member.crash_if_scheduled()
-        self._after_sync(ready)
+        self._finish_step_after_sync(ready)
 
-    def _after_sync(self, ready: Ready) -> None:
+    def _finish_step_after_sync(self, ready: Ready) -> None:
         for slot, message in ready.messages:
             self._send(slot, message)
         self.member.crash_if_scheduled()
         if ready.status.commit > self._commit:
             self._commit = ready.status.commit
-            self._schedule_apply()
+            self._schedule_applying_entries()
         self._serve_reads()
         self._maintain_journal()
         self._stepping = False
@@ -323,7 +325,7 @@ class Process(MemberProcess):
 
     # ---- the applier (metaraft.storage.applier)
 
-    def _schedule_apply(self) -> None:
+    def _schedule_applying_entries(self) -> None:
         if self._applying or self.database.applied >= self._commit:
             return
         self._applying = self._lingering = True
@@ -338,25 +340,25 @@ class Process(MemberProcess):
         entries = self.journal.entries(self.database.applied + 1, self._commit + 1, SLICE_BYTES_MAX)
         self.member.crash_if_scheduled()
         results = self.database.execute(entries, self.cluster.membership)
-        self.cluster.checker.on_executed(self.slot, entries, results)
+        self.cluster.checker.on_entries_executed(self.slot, entries, results)
         self.member.crash_if_scheduled()
         self.logic.handle_executed_entries(
             [ExecutedEntry(entry.index, entry.term, each) for entry, each in zip(entries, results, strict=True)]
         )
-        if self.logic.commits.waiting_count:
+        if self.logic.commits.waiting_command_count:
             self.wake()
         self.call_later(self.member.sync_s * self.world.random.random(), self._commit_transaction)
 
     def _commit_transaction(self) -> None:
         self.member.crash_if_scheduled()
         self.database.commit()
-        self.cluster.checker.on_applied(self.slot, self.database.applied, self.database.set_hash)
+        self.cluster.checker.on_entries_applied(self.slot, self.database.applied, self.database.set_hash)
         self.member.crash_if_scheduled()
         self._applying = False
-        self.logic.unapplied.record_applied(self.database.applied)
+        self.logic.unapplied.record_applied_index(self.database.applied)
         self._publish_status_for_readers()
         self._serve_reads()
-        self._schedule_apply()
+        self._schedule_applying_entries()
 
     def _serve_reads(self) -> None:
         self.logic.serve_reads(self.database.applied, self.world.now, self.member.wall_ms, math.inf)

@@ -88,17 +88,17 @@ class SnapshotTransfer:
         """Handle a snapshot transfer frame from another member."""
         match frame:
             case SnapshotRequest(last_index):
-                self._on_request(sender, last_index)
+                self._on_snapshot_request(sender, last_index)
             case PieceRequest(name, number):
                 self._on_piece_request(sender, name, number)
             case SnapshotOffer(snapshot):
-                self._on_offer(snapshot)
+                self._on_snapshot_offer(snapshot)
             case Piece(name, number):
-                self._on_piece(name, number)
+                self._on_snapshot_piece(name, number)
 
     # ---- as the sender of a snapshot
 
-    def _on_request(self, slot: int, last_index: int) -> None:
+    def _on_snapshot_request(self, slot: int, last_index: int) -> None:
         process, snapshot = self._process, self._snapshot
         if snapshot is not None and snapshot.info.index > last_index:
             self._send(slot, SnapshotOffer(snapshot))
@@ -159,14 +159,14 @@ class SnapshotTransfer:
         self._got_response = False
         self._process.call_later(RETRY_S, self._request_snapshot)
 
-    def _on_offer(self, snapshot: Snapshot) -> None:
+    def _on_snapshot_offer(self, snapshot: Snapshot) -> None:
         if not self._needed:
             return
         process = self._process
         try:
             install.require_snapshot_beyond_log(snapshot.info, process.journal)
             if self.fetching is None or self.fetching.info != snapshot.info:
-                self._start_fetch(snapshot)
+                self._start_fetching_snapshot(snapshot)
         except Refused:
             self.fetching = None
             return
@@ -177,7 +177,7 @@ class SnapshotTransfer:
         self._got_response = True
         self._send(self._source, PieceRequest(snapshot.name, self._pieces))
 
-    def _start_fetch(self, snapshot: Snapshot) -> None:
+    def _start_fetching_snapshot(self, snapshot: Snapshot) -> None:
         disk = self._process.member.disk
         self.fetching, self._pieces = None, 0
         fd = disk.create(install.fetched_snapshot_path(MEMBER_DIRECTORY))
@@ -185,7 +185,7 @@ class SnapshotTransfer:
         disk.close(fd)
         self.fetching = snapshot
 
-    def _on_piece(self, name: str, number: int) -> None:
+    def _on_snapshot_piece(self, name: str, number: int) -> None:
         if self.fetching is None or (self.fetching.name, self._pieces) != (name, number):
             return
         self._got_response, self._attempts_left = True, FAILURES_MAX
@@ -194,9 +194,9 @@ class SnapshotTransfer:
             self._send(self._source, PieceRequest(name, self._pieces))
         else:
             verify_s = self._world.random_delay(VERIFY_S) + self._process.cluster.verify_extra_s
-            self._process.call_later(verify_s, self._install, self.fetching)
+            self._process.call_later(verify_s, self._install_snapshot, self.fetching)
 
-    def _install(self, snapshot: Snapshot) -> None:
+    def _install_snapshot(self, snapshot: Snapshot) -> None:
         """Mark a completely received snapshot for installation, and restart the process."""
         process, disk = self._process, self._process.member.disk
         if self.fetching is not snapshot:

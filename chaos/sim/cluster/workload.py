@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from chaos.sim.oracle.model import CHUNK_BYTES, SCHEME
 from cluster.errors import OutcomeUnknown
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, MaintainSnapshots, RemoveSnapshot
@@ -162,7 +162,7 @@ class Workload:
         condition = Condition(if_none_match=("*",)) if self._random.random() < 0.3 else Condition()
         return RenameObject(bucket, source, self._random.choice(KEYS), condition=condition)
 
-    def _transact(self) -> AnyCommand:
+    def _random_transaction(self) -> AnyCommand:
         """Return a random transaction on both buckets. Often one of its later operations is refused."""
         makers: tuple[Callable[[], Operation], ...] = (
             *(self._put, self._put, self._put_chunks, self._put_chunks, self._put_if_match, self._rename),
@@ -181,7 +181,7 @@ class Workload:
         """Return a query that reads a random key from one of the last snapshots that the client has taken."""
         return GetObject(self._random.choice(self._aliases[-2:] or BUCKETS), self._random.choice(KEYS))
 
-    def _upload_step(self) -> AnyCommand | AnyQuery:
+    def _random_multipart_upload_step(self) -> AnyCommand | AnyQuery:
         """Return a random step of a multipart upload: create it, put a part, list its parts, complete it or abort
         it."""
         if not self._uploads or (len(self._uploads) < 3 and self._random.random() < 0.2):
@@ -235,7 +235,7 @@ class Workload:
     def _get_bucket(self) -> AnyQuery:
         return GetBucket(self._random.choice(BUCKETS))
 
-    def _get_holders(self) -> AnyQuery:
+    def _chunk_locations_query(self) -> AnyQuery:
         return GetHolders(SCHEME, tuple(self._random.sample(CHUNKS, 3)))
 
     def _get_space(self) -> AnyQuery:
@@ -262,7 +262,7 @@ class Workload:
                 assert isinstance(request.command, AddSnapshot)
                 name = request.command.bucket
                 bucket = Bucket(name, self._bucket_ids.get(name, 1), 1, 0, "owner", SCHEME)
-                self._aliases.append(alias_of(bucket, Point(revision=snapshot.revision)))
+                self._aliases.append(bucket_alias_for_past_state(bucket, Point(revision=snapshot.revision)))
             case ObjectFound(bucket, version):
                 assert isinstance(request.query, GetObject)
                 location = bucket.name, request.query.key
@@ -305,11 +305,11 @@ _REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._increment_counter: 10,
     Workload._put_chunks: 9,
     Workload._delete: 6,
-    Workload._transact: 8,
+    Workload._random_transaction: 8,
     Workload._rename: 3,
     Workload._snapshot_command: 5,
     Workload._get_from_snapshot: 4,
-    Workload._upload_step: 18,
+    Workload._random_multipart_upload_step: 18,
     Workload._release_chunk_references: 5,
     Workload._mark_garbage: 2,
     Workload._create_or_delete_bucket: 2,
@@ -317,7 +317,7 @@ _REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._get_counter: 3,
     Workload._list: 8,
     Workload._get_bucket: 3,
-    Workload._get_holders: 3,
+    Workload._chunk_locations_query: 3,
     Workload._get_space: 5,
     Workload._list_buckets: 1,
 }
@@ -328,5 +328,5 @@ _READ_REQUEST_WEIGHTS: dict[RequestFactory, int] = {
     Workload._get: 2,
     Workload._get_counter: 2,
     Workload._list: 2,
-    Workload._get_holders: 1,
+    Workload._chunk_locations_query: 1,
 }

@@ -25,13 +25,16 @@ class FigureEight(Scenario):
         self._others = [slot for slot in self.followers if slot != follower]
         self.partition([self.leader], self._others)
         self.hold_frames(self.clients, self._others)
-        self.when(self._follower_has_extra_entry, lambda: self.when(self._successor_has_votes, self._silence_successor))
+        self.run_when_condition_holds(
+            self._follower_has_extra_entry,
+            lambda: self.run_when_condition_holds(self._next_leader_has_won_votes, self._hold_frames_from_new_leader),
+        )
 
     def _follower_has_extra_entry(self) -> bool:
         self._old_index = 1 + max(self.last_index(slot) for slot in self._others)
         return self.last_index(self._old[1]) >= self._old_index
 
-    def _successor_has_votes(self) -> bool:
+    def _next_leader_has_won_votes(self) -> bool:
         """Step (b) of figure 8 in the Raft paper: return whether one of the three members outside the old leader's
         partition has won the votes of the other two, but has not received those votes yet."""
         for slot in self._others:
@@ -43,24 +46,30 @@ class FigureEight(Scenario):
                 return True
         return False
 
-    def _silence_successor(self) -> None:
+    def _hold_frames_from_new_leader(self) -> None:
         """Hold back everything that the new leader sends, while its votes still reach it."""
         self.hold_frames([self._successor], self.followers)
         self.partition(self._old, [self._successor])
-        self.when(self._successor_has_own_entry, self._elect_member_with_old_entry)
+        self.run_when_condition_holds(self._new_leader_has_own_entry, self._elect_member_with_old_entry)
 
-    def _successor_has_own_entry(self) -> bool:
-        return self.leader_among([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
+    def _new_leader_has_own_entry(self) -> bool:
+        return (
+            self.newest_leader_among_slots([self._successor]) is not None
+            and self.last_index(self._successor) >= self._old_index
+        )
 
     def _elect_member_with_old_entry(self) -> None:
         """Step (c) of figure 8: isolate the second leader, so that the members that voted for it elect one of the two
         members that have the old entry."""
         self.partition([self._successor], self.cluster.slots)
         self.reconnect(self._old, self._voters)
-        self.when(self._member_with_old_entry_leads, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
+        self.run_when_condition_holds(
+            self._member_with_old_entry_leads,
+            lambda: self.run_when_condition_holds(self._voter_has_old_entry, self._hold_back_leader_appends),
+        )
 
     def _member_with_old_entry_leads(self) -> bool:
-        self._again = self.leader_among(self._old, self._term) or 0
+        self._again = self.newest_leader_among_slots(self._old, self._term) or 0
         return bool(self._again)
 
     def _voter_has_old_entry(self) -> bool:
@@ -68,10 +77,10 @@ class FigureEight(Scenario):
         it has no entry of the new term yet."""
         return any(self.last_index(slot) >= self._old_index for slot in self._voters)
 
-    def _hold_appends(self) -> None:
+    def _hold_back_leader_appends(self) -> None:
         """Hold back the leader's next appends, but not the responses to its earlier appends."""
         self.hold_frames([self._again], self._voters)
-        self.when(self._leader_knows_majority_has_entry, self._overwrite_old_entry)
+        self.run_when_condition_holds(self._leader_knows_majority_has_entry, self._overwrite_old_entry)
 
     def _leader_knows_majority_has_entry(self) -> bool:
         """Return whether the leader knows that a majority has the log entry from the earlier term."""
@@ -84,6 +93,7 @@ class FigureEight(Scenario):
         then overwrites the entry."""
         self.partition(self._old, [*self._voters, self._successor])
         self.reconnect([self._successor], self._voters)
-        self.when(
-            lambda: self.leader_among([self._successor], self._term + 1) is not None, lambda: self.succeed(10 * POLL_S)
+        self.run_when_condition_holds(
+            lambda: self.newest_leader_among_slots([self._successor], self._term + 1) is not None,
+            lambda: self.finish_as_success(10 * POLL_S),
         )

@@ -22,16 +22,16 @@ class LateAnswers(Scenario):
         for client in self.clients:
             for slot in self.followers:
                 self.cluster.network.close(client, slot, immediately=True)
-        self.when(self._leader_has_pending_command, self._hold_responses)
+        self.run_when_condition_holds(self._leader_has_pending_command, self._hold_back_follower_responses)
 
     def _leader_has_pending_command(self) -> bool:
         """Return whether a client's command has just arrived at the leader."""
         process = self.cluster.members[self.leader].process
         return process is not None and process.logic.commits.pending > 0
 
-    def _hold_responses(self) -> None:
+    def _hold_back_follower_responses(self) -> None:
         self.hold_frames(self.followers, [self.leader])
-        self.when(self._followers_have_uncommitted_log, self._silence_leader)
+        self.run_when_condition_holds(self._followers_have_uncommitted_log, self._hold_frames_from_leader)
 
     def _followers_have_uncommitted_log(self) -> bool:
         """Return whether all followers have the leader's entire log, while the leader does not yet know that it is
@@ -41,13 +41,15 @@ class LateAnswers(Scenario):
             return False
         return all(self.last_index(slot) == last_index for slot in self.followers)
 
-    def _silence_leader(self) -> None:
+    def _hold_frames_from_leader(self) -> None:
         self.hold_frames([self.leader], self.followers)
-        self.when(lambda: self.leader_among(self.followers) is not None, self._depose_leader)
+        self.run_when_condition_holds(
+            lambda: self.newest_leader_among_slots(self.followers) is not None, self._depose_leader
+        )
 
     def _depose_leader(self) -> None:
         """Reconnect the old leader to the new leader, so that the old leader steps down."""
-        successor = self.leader_among(self.followers)
+        successor = self.newest_leader_among_slots(self.followers)
         assert successor is not None
         self.reconnect([self.leader], [successor])
-        self.succeed(CLIENTS_ISOLATED_S)
+        self.finish_as_success(CLIENTS_ISOLATED_S)

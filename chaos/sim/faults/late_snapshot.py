@@ -25,9 +25,11 @@ class LateSnapshot(Scenario):
         for other in (self.leader, *self._others, *self.clients):
             self.cluster.network.close(self._lagging, other, immediately=True)
             self.cluster.network.close(other, self._lagging, immediately=True)
-        self.when(self._needs_snapshot, self._connect_to_leader, wait_s=COMPACTION_WAIT_S)
+        self.run_when_condition_holds(
+            self._lagging_member_needs_snapshot, self._connect_to_leader, wait_s=COMPACTION_WAIT_S
+        )
 
-    def _needs_snapshot(self) -> bool:
+    def _lagging_member_needs_snapshot(self) -> bool:
         """Return whether the leader has dropped log entries that the lagging member needs."""
         journal = self.journal(self.leader)
         return journal is not None and 0 < self.last_index(self._lagging) < journal.first_index
@@ -35,7 +37,7 @@ class LateSnapshot(Scenario):
     def _connect_to_leader(self) -> None:
         """Reconnect the lagging member to the leader only, so that it requests a snapshot."""
         self.reconnect([self._lagging], [self.leader])
-        self.when(self._is_fetching_snapshot, self._depose_leader)
+        self.run_when_condition_holds(self._is_fetching_snapshot, self._depose_leader)
 
     def _is_fetching_snapshot(self) -> bool:
         process = self.cluster.members[self._lagging].process
@@ -48,9 +50,9 @@ class LateSnapshot(Scenario):
         self.hold_frames([self.leader], [self._lagging])
         self.partition([self.leader], self._others)
         self.reconnect([self._lagging], [*self._others, *self.clients])
-        self.when(lambda: self.last_index(self._lagging) > self._index, self._deliver_snapshot)
+        self.run_when_condition_holds(lambda: self.last_index(self._lagging) > self._index, self._deliver_snapshot)
 
     def _deliver_snapshot(self) -> None:
         """Let the delayed snapshot reach the member."""
         self.release_frames([self.leader], [self._lagging])
-        self.succeed(50 * POLL_S)
+        self.finish_as_success(50 * POLL_S)

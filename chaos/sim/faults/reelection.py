@@ -29,8 +29,9 @@ class Reelection(Scenario):
         self.partition([self.leader], self._others)
         self.hold_frames(self.clients, self._others)
         self.hold_frames([self._follower], [self.leader])
-        self.when(
-            self._follower_has_extra_entries, lambda: self.when(self._successor_has_taken_over, self._depose_leader)
+        self.run_when_condition_holds(
+            self._follower_has_extra_entries,
+            lambda: self.run_when_condition_holds(self._new_leader_has_taken_over, self._depose_leader),
         )
 
     def _follower_has_extra_entries(self) -> bool:
@@ -39,15 +40,15 @@ class Reelection(Scenario):
             self.last_index(slot) for slot in self._others
         )
 
-    def _successor_has_taken_over(self) -> bool:
-        self._successor = self.leader_among(self._others) or 0
-        return bool(self._successor) and self._follows_successor(self._follower)
+    def _new_leader_has_taken_over(self) -> bool:
+        self._successor = self.newest_leader_among_slots(self._others) or 0
+        return bool(self._successor) and self._is_in_sync_with_new_leader(self._follower)
 
     def _depose_leader(self) -> None:
         """Reconnect the old leader to the new leader, so that the old leader steps down."""
         self.hold_frames([self.leader], [self._follower])
         self.reconnect([self.leader], [self._successor])
-        self.when(lambda: self._follows_successor(self.leader), self._reelect_old_leader)
+        self.run_when_condition_holds(lambda: self._is_in_sync_with_new_leader(self.leader), self._reelect_old_leader)
 
     def _reelect_old_leader(self) -> None:
         """Cut off the new leader, and arrange the links so that only the old leader can win a majority."""
@@ -56,14 +57,14 @@ class Reelection(Scenario):
         self.hold_frames([self._follower], rest)
         self.partition(rest, rest)
         self.reconnect([self.leader], rest)
-        self.when(lambda: self.cluster.newest_leader() == self.leader, self._deliver_old_responses)
+        self.run_when_condition_holds(lambda: self.cluster.newest_leader() == self.leader, self._deliver_old_responses)
 
     def _deliver_old_responses(self) -> None:
         """Deliver the follower's delayed responses from the leader's first term."""
         self.release_frames([self._follower], [self.leader])
-        self.succeed(10 * POLL_S)
+        self.finish_as_success(10 * POLL_S)
 
-    def _follows_successor(self, slot: int) -> bool:
+    def _is_in_sync_with_new_leader(self, slot: int) -> bool:
         """Return whether a member has the same term and log length as the new leader."""
         own, other = self.status(slot), self.status(self._successor)
         return own is not None and other is not None and (own.term, own.last_index) == (other.term, other.last_index)

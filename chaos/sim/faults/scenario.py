@@ -46,7 +46,9 @@ class Scenario(ABC):
 
     # ---- steps
 
-    def when(self, condition: Callable[[], bool], then: Callable[[], None], wait_s: float = STEP_S) -> None:
+    def run_when_condition_holds(
+        self, condition: Callable[[], bool], then: Callable[[], None], wait_s: float = STEP_S
+    ) -> None:
         """Call `then` as soon as the condition `condition` is true. Give up the scenario if that does not happen within
         `wait_s`."""
         if self.abandoned:
@@ -54,13 +56,13 @@ class Scenario(ABC):
         if condition():
             then()
         elif wait_s > 0:
-            self.world.schedule(POLL_S, self.when, condition, then, wait_s - POLL_S)
+            self.world.schedule(POLL_S, self.run_when_condition_holds, condition, then, wait_s - POLL_S)
         else:
             self._end()
 
-    def succeed(self, after_s: float) -> None:
+    def finish_as_success(self, after_s: float) -> None:
         """Finish the scenario as a success, after a delay that lets the last step take effect."""
-        self.world.schedule(after_s, self.when, lambda: True, self._record_success)
+        self.world.schedule(after_s, self.run_when_condition_holds, lambda: True, self._record_success)
 
     def _record_success(self) -> None:
         self.cluster.count(self.success_counter)
@@ -83,7 +85,7 @@ class Scenario(ABC):
         journal = self.journal(slot)
         return 0 if journal is None else journal.last_index
 
-    def leader_among(self, slots: Collection[int], above: int = 0) -> int | None:
+    def newest_leader_among_slots(self, slots: Collection[int], above: int = 0) -> int | None:
         """Return the slot of the newest leader if it is one of `slots` and its term is greater than `above`. Otherwise
         return None."""
         slot = self.cluster.newest_leader()

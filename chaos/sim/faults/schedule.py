@@ -85,12 +85,12 @@ class RaftFaultInjector:
         self._partitions = 0
         self._scenario: Scenario | None = None
 
-    def start_injecting(self) -> None:
+    def start_injecting_faults(self) -> None:
         """Start injecting faults."""
         self.is_injecting = True
         self._inject_next_fault()
 
-    def stop_injecting(self) -> None:
+    def stop_injecting_faults(self) -> None:
         """Stop injecting faults. Active faults stay in effect until the cluster is healed.
 
         A scripted cluster keeps running until its current scenario has finished. Otherwise the longest scenarios would
@@ -145,7 +145,7 @@ class RaftFaultInjector:
         return self._kill_member(self._random_member(), power_cut=True)
 
     @fault_kind("kill all")
-    def kill_all(self) -> bool:
+    def kill_all_members(self) -> bool:
         """Kill all members at the same time, either with `kill -9` or with power cuts."""
         power_cut = self.world.chance(0.6)
         ended = [self._kill_member(member, power_cut=power_cut) for member in self.cluster.members.values()]
@@ -155,11 +155,11 @@ class RaftFaultInjector:
         if member.process is None:
             return False
         member.kill(power_cut=power_cut)
-        self._schedule_after_random_delay(RESTART_S, self._start_if_injecting, member)
+        self._schedule_after_random_delay(RESTART_S, self._start_member_if_injecting_faults, member)
         return True
 
     @fault_kind("die soon")
-    def crash_soon(self) -> bool:
+    def schedule_member_crash(self) -> bool:
         """Schedule a random member to crash at one of its next crash points."""
         member = self._random_member()
         if member.process is None or member.crash_after is not None:
@@ -209,7 +209,7 @@ class RaftFaultInjector:
         member.start()
         return True
 
-    def _start_if_injecting(self, member: Member[Process]) -> None:
+    def _start_member_if_injecting_faults(self, member: Member[Process]) -> None:
         if self.is_injecting:
             member.start()
 
@@ -227,7 +227,7 @@ class RaftFaultInjector:
     # ---- network
 
     @fault_kind("close one way", elections=True)
-    def close_one_way(self) -> bool:
+    def block_link_one_way(self) -> bool:
         """Block the traffic in one direction between two random hosts for a while."""
         return self._block_link(*self._random_hosts(), immediately=self.world.chance(0.5))
 
@@ -238,7 +238,7 @@ class RaftFaultInjector:
         return True
 
     @fault_kind("close both ways", elections=True)
-    def close_both_ways(self) -> bool:
+    def block_link_both_ways(self) -> bool:
         """Block the traffic between two random hosts for a while. If both are members, this is a partial network
         partition."""
         one, other = self._random_hosts()
@@ -272,10 +272,10 @@ class RaftFaultInjector:
         """
         if partition == self._partitions:
             self._partitions += 1
-            self.network.open_all()
+            self.network.open_all_links()
 
     @fault_kind("long absence")
-    def isolate_member_for_long(self) -> bool:
+    def isolate_member_for_long_time(self) -> bool:
         """Cut off a member for so long that the other members may drop the log entries that it needs."""
         away = self._random_member().slot
         away_s = AWAY_S + self.world.random_delay(FAULT_S)
@@ -328,7 +328,7 @@ class RaftFaultInjector:
     def _end_scenario(self) -> None:
         self._trace("the scenario has ended")
         self._scenario = None
-        self.network.open_all()
+        self.network.open_all_links()
 
     # ---- links and connections
 
@@ -343,7 +343,7 @@ class RaftFaultInjector:
         return True
 
     @fault_kind("slow link")
-    def slow_link(self) -> bool:
+    def change_link_speed(self) -> bool:
         """Give a random link new latency, jitter, loss and bandwidth, which may be better or worse than before."""
         link, draw = self.network.links[self._random_hosts()], self.world.random
         link.delay_s = draw.choice((0.0003, 0.005, 0.05, 0.3))
@@ -370,7 +370,7 @@ class RaftFaultInjector:
     # ---- disks
 
     @fault_kind("slow disk")
-    def slow_disk(self) -> bool:
+    def change_disk_sync_time(self) -> bool:
         """Give a random member's disk a new sync time, which may be slower or faster than before."""
         self._random_member().sync_s = self.world.random.choice((0.001, 0.001, 0.01, 0.1, 0.6))
         return True
@@ -382,7 +382,7 @@ class RaftFaultInjector:
         if member.process is None:
             return False
         member.fsyncs_fail = True
-        self._schedule_after_random_delay(3 * FAULT_S, self._start_if_injecting, member)
+        self._schedule_after_random_delay(3 * FAULT_S, self._start_member_if_injecting_faults, member)
         return True
 
     @fault_kind("full disk")
@@ -396,7 +396,7 @@ class RaftFaultInjector:
 
     def _end_full_disk(self, member: Member[Process]) -> None:
         member.full = False
-        self._start_if_injecting(member)
+        self._start_member_if_injecting_faults(member)
 
     @fault_kind("corruption")
     def corrupt_journal(self) -> bool:
@@ -415,7 +415,7 @@ class RaftFaultInjector:
         member.flipped_bit = path, self.world.random.randrange(8 * end)
         self._trace("bit {1} of {0} flips on {2}", *member.flipped_bit, member.name)
         member.disk.flip_bit(*member.flipped_bit)
-        self._schedule_after_random_delay(RESTART_S, self._start_if_injecting, member)
+        self._schedule_after_random_delay(RESTART_S, self._start_member_if_injecting_faults, member)
         self._schedule_after_random_delay(2 * FAULT_S, self._undo_corruption, member)
         return True
 

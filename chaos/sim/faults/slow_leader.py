@@ -18,4 +18,4 @@ class SlowLeader(Scenario):
         member = self.cluster.members[self.leader]
         self.world.schedule(SLOW_S, setattr, member, "sync_s", member.sync_s)
         member.sync_s = SYNC_S
-        self.succeed(SLOW_S)
+        self.finish_as_success(SLOW_S)

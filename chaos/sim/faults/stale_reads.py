@@ -23,7 +23,7 @@ class StaleReads(Scenario):
     def begin(self) -> None:
         """Pick the clients that stay with the leader, and wait until only the leader knows of the last commit."""
         self._clients_of_old_leader = self.world.random.sample(self.clients, len(self.clients) // 2)
-        self.when(self._only_leader_knows_commit, self._cut_off_leader)
+        self.run_when_condition_holds(self._only_leader_knows_commit, self._cut_off_leader)
 
     def _only_leader_knows_commit(self) -> bool:
         leader = self.status(self.leader)
@@ -40,4 +40,7 @@ class StaleReads(Scenario):
         for client in self.clients:
             for slot in self.followers if client in self._clients_of_old_leader else [self.leader]:
                 self.cluster.network.close(client, slot, immediately=True)
-        self.when(lambda: self.leader_among(self.followers) is not None, lambda: self.succeed(DEPOSED_S))
+        self.run_when_condition_holds(
+            lambda: self.newest_leader_among_slots(self.followers) is not None,
+            lambda: self.finish_as_success(DEPOSED_S),
+        )

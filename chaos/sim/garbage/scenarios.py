@@ -38,12 +38,12 @@ async def check_garbage_on_offline_disk(site: GarbageCollectionCluster) -> None:
     make_garbage(site, 10)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 45)
-    await _expect_replicas(site, 44, [10, 0, 0])
+    await _expect_replica_counts(site, 44, [10, 0, 0])
     marked = site.world.counts["marked chunks"]
     site.require(
         marked == 10, "needless work", f"10 garbage chunks were marked {marked} times in total, instead of once each"
     )
-    await _expect_replicas(site, 52, [0, 0, 0])
+    await _expect_replica_counts(site, 52, [0, 0, 0])
 
 
 async def check_slow_disk_delays_no_others(site: GarbageCollectionCluster) -> None:
@@ -53,16 +53,16 @@ async def check_slow_disk_delays_no_others(site: GarbageCollectionCluster) -> No
     make_garbage(site, 3300)
     await trio.sleep_until(6)
     make_garbage(site, 10)
-    await _expect_replicas(site, 44, [3310, 0, 0])
+    await _expect_replica_counts(site, 44, [3310, 0, 0])
     site.delete_call_s[site.daemons[0]] = 0.0
-    await _expect_replicas(site, 56, [0, 0, 0])
+    await _expect_replica_counts(site, 56, [0, 0, 0])
 
 
 async def check_deletion_backlog(site: GarbageCollectionCluster) -> None:
     """Check that the disks work through a backlog of ten seconds of deletions with hardly any pause."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 1.0))
     make_garbage(site, 1000)
-    await _expect_replicas(site, 48, [0, 0, 0])
+    await _expect_replica_counts(site, 48, [0, 0, 0])
 
 
 async def check_horizon_during_slow_marking(site: GarbageCollectionCluster) -> None:
@@ -80,13 +80,13 @@ async def check_horizon_during_slow_marking(site: GarbageCollectionCluster) -> N
     )
 
 
-async def check_backup_holds_garbage(site: GarbageCollectionCluster) -> None:
+async def check_backup_delays_deletion(site: GarbageCollectionCluster) -> None:
     """Check that garbage which a running backup needs is kept, and is deleted when the backup finishes."""
     revision = site.commit(StartBackup("/backup", "host", full=True)).revision
     make_garbage(site, 10)
-    await _expect_replicas(site, 40, [10, 10, 10])
+    await _expect_replica_counts(site, 40, [10, 10, 10])
     site.commit(ReportBackup("/backup", revision, BackupProgress(), True))
-    await _expect_replicas(site, 45, [0, 0, 0])
+    await _expect_replica_counts(site, 45, [0, 0, 0])
 
 
 async def check_daemon_restart(site: GarbageCollectionCluster) -> None:
@@ -95,8 +95,8 @@ async def check_daemon_restart(site: GarbageCollectionCluster) -> None:
     make_garbage(site, 10)
     await trio.sleep_until(55)
     site.daemons[0].start()
-    await _expect_replicas(site, 80, [10, 0, 0])
-    await _expect_replicas(site, 100, [0, 0, 0])
+    await _expect_replica_counts(site, 80, [10, 0, 0])
+    await _expect_replica_counts(site, 100, [0, 0, 0])
 
 
 async def check_late_acknowledgement(site: GarbageCollectionCluster) -> None:
@@ -104,9 +104,9 @@ async def check_late_acknowledgement(site: GarbageCollectionCluster) -> None:
     (chunk_id,) = make_garbage(site, 1)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 1000)
-    await _expect_replicas(site, 40, [1, 0, 0])
+    await _expect_replica_counts(site, 40, [1, 0, 0])
     site.commit(AddHolders(site.scheme, (site.store_chunk(chunk_id, site.daemons[2:]),)))
-    await _expect_replicas(site, 100, [1, 0, 0])
+    await _expect_replica_counts(site, 100, [1, 0, 0])
 
 
 async def check_acknowledgements_expire(site: GarbageCollectionCluster) -> None:
@@ -130,7 +130,7 @@ async def check_paused_cluster_deletes_nothing(site: GarbageCollectionCluster) -
     await site.nodes.space.read(since=trio.current_time())
     make_garbage(site, 10)
     await check_acknowledgements_expire(site)
-    await _expect_replicas(site, 45, [11, 11, 11])
+    await _expect_replica_counts(site, 45, [11, 11, 11])
 
 
 async def check_reuse_of_queued_garbage(site: GarbageCollectionCluster) -> None:
@@ -145,7 +145,7 @@ async def check_reuse_of_queued_garbage(site: GarbageCollectionCluster) -> None:
     await trio.sleep_until(42)
     make_garbage(site, 1)
     await trio.sleep_until(115)
-    _expect_intact(site, ids)
+    _expect_chunks_intact(site, ids)
 
 
 async def check_late_deletion(site: GarbageCollectionCluster) -> None:
@@ -155,7 +155,7 @@ async def check_late_deletion(site: GarbageCollectionCluster) -> None:
     prefix.
     """
     ids, daemon = make_garbage(site, 1), site.daemons[0]
-    await _expect_replicas(site, 38, [0, 0, 0])
+    await _expect_replica_counts(site, 38, [0, 0, 0])
     horizon, disk_id = (await site.nodes.space.read()).horizon, daemon.disk.disk_id
     site.put_object("again", ids)
     for at in (39, 80):
@@ -163,7 +163,7 @@ async def check_late_deletion(site: GarbageCollectionCluster) -> None:
         daemon.put(ids[0][:8] + bytes(24), 0, disk_id)
         daemon.delete(ids, horizon, disk_id)
         site.commit(DropGarbage(horizon, (GarbageChunk(site.scheme, ids[0], (disk_id,)),)))
-        _expect_intact(site, ids)
+        _expect_chunks_intact(site, ids)
 
 
 async def check_surplus_replicas(site: GarbageCollectionCluster) -> None:
@@ -185,7 +185,7 @@ SCENARIOS: tuple[Scenario, ...] = (
     check_slow_disk_delays_no_others,
     check_deletion_backlog,
     check_horizon_during_slow_marking,
-    check_backup_holds_garbage,
+    check_backup_delays_deletion,
     check_daemon_restart,
     check_late_acknowledgement,
     check_acknowledgements_expire,
@@ -205,14 +205,14 @@ def make_garbage(site: GarbageCollectionCluster, chunks: int) -> list[bytes]:
     return ids
 
 
-async def _expect_replicas(site: GarbageCollectionCluster, at: float, expected: list[int]) -> None:
+async def _expect_replica_counts(site: GarbageCollectionCluster, at: float, expected: list[int]) -> None:
     await trio.sleep_until(at)
     found = [len(daemon.disk.replicas) for daemon in site.daemons]
     site.require(found == expected, "pace", f"after {at} s the disks have {found} replicas, not {expected}")
 
 
-def _expect_intact(site: GarbageCollectionCluster, ids: list[bytes]) -> None:
-    found = site.state.answer(GetHolders(site.scheme, tuple(ids)))
+def _expect_chunks_intact(site: GarbageCollectionCluster, ids: list[bytes]) -> None:
+    found = site.state.answer_query(GetHolders(site.scheme, tuple(ids)))
     assert isinstance(found, HoldersFound)
     for daemon in site.daemons:
         site.require(

@@ -30,7 +30,7 @@ from metaraft.rows.schema import LEVEL
 BUCKET = "b"
 
 
-class _CountingState(SimulatedMetadata):
+class _MarkedChunkCountingMetadata(SimulatedMetadata):
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         if isinstance(result := super().apply(command, envelope), GarbageMarked):
             self._world.counts["marked chunks"] += len(result.chunks)
@@ -46,13 +46,15 @@ class GarbageCollectionCluster:
 
     def __init__(self, seed: int, disks: int, horizon_s: float, transcript: Transcript | None = None) -> None:
         self.world = world = World(seed, transcript or Transcript(), VirtualClock())
-        self.state = _CountingState(world, lambda _keys, _command: None)
+        self.state = _MarkedChunkCountingMetadata(world, lambda _keys, _command: None)
         self.scheme = Replicated(disks)
         self.steward = Process(world, "steward")
         self.daemons: list[Daemon] = []
         for number in range(disks):
             disk = Disk(world.random.randbytes(16))
-            self.daemons.append(Daemon(node_config(number, disk.disk_id, f"host{number}"), disk, self._record_deleted))
+            self.daemons.append(
+                Daemon(node_config(number, disk.disk_id, f"host{number}"), disk, self._count_deleted_replica)
+            )
         self.delete_call_s = dict.fromkeys(self.daemons, 1 / 150)
         configured = tuple(daemon.node for daemon in self.daemons)
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
@@ -70,9 +72,11 @@ class GarbageCollectionCluster:
 
         async def main(nursery: trio.Nursery) -> None:
             meta = MetadataClient(self.world, self.steward, self.state)
-            self.nodes = Client.connect_to_all(self.world, self.steward, {one.name: one for one in self.daemons}, meta)
+            self.nodes = Client.connect_to_all_daemons(
+                self.world, self.steward, {one.name: one for one in self.daemons}, meta
+            )
             await nursery.start(self.nodes.run)
-            await self.nodes.wait_registered()
+            await self.nodes.wait_until_disks_registered()
             self.commit(CreateBucket(BUCKET, "owner", self.scheme))
             nursery.start_soon(run_maintenance_workers, self.world.config, self.steward.name, meta, self.nodes)
             await scenario(self)
@@ -108,5 +112,5 @@ class GarbageCollectionCluster:
         if not condition:
             self.world.fail(invariant, message)
 
-    def _record_deleted(self, _disk: Disk, _chunk_id: bytes) -> None:
+    def _count_deleted_replica(self, _disk: Disk, _chunk_id: bytes) -> None:
         self.world.counts["deleted replicas"] += 1

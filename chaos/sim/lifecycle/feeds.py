@@ -20,7 +20,7 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.lifecycle import ApplyExpiries
 from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
-from metaraft.rows.feeds import changes_after, decode_change, feed_of
+from metaraft.rows.feeds import decode_change, feed_changes_after_cursor, feed_of
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Reader
 
@@ -39,14 +39,14 @@ class FeedChecker:
         self._last: dict[str, BucketContents] = {}
         self.changes: dict[str, list[Change]] = {}
 
-    def trimmed_revision(self, bucket: str) -> int:
+    def feed_trimmed_up_to_revision(self, bucket: str) -> int:
         """Return the revision up to which the bucket's change feed has been trimmed."""
         found = find_bucket(self._rows, bucket)
         feed = feed_of(self._rows, found.space, found.bucket_id) if isinstance(found, Bucket) else None
         return 0 if feed is None else feed.floor
 
     @contextmanager
-    def checking_command(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command_effects(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that the recorded changes match its effect."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
@@ -55,7 +55,7 @@ class FeedChecker:
         after = BucketContents(self._rows, bucket.name)
         before, self._last[bucket.name] = self._last.get(bucket.name, after), after
         known = self.changes.setdefault(bucket.name, [])
-        rows = changes_after(self._rows, bucket.space, bucket.bucket_id, known[-1].revision if known else 0)
+        rows = feed_changes_after_cursor(self._rows, bucket.space, bucket.bucket_id, known[-1].revision if known else 0)
         new = [decode_change(value) for _, value in rows]
         known += new
         for change in new:
@@ -115,14 +115,14 @@ class SimulatedFeedTarget:
         await world.clock.sleep(world.random_message_delay())
         await sender.wait_until_resumed()
         is_rejected = trio.current_time() < self.down_until or getattr(what, "key", None) == self.rejected_key
-        if (world.is_faulty and is_rejected) or world.fault_chance(0.05):
+        if (world.is_faulty and is_rejected) or world.should_inject_fault(0.05):
             raise Unavailable("TargetDown", "the target is down")
         if isinstance(what, FeedGap):
             self._record_gap(what)
         else:
             self._record_change(what)
         await world.clock.sleep(world.random_message_delay())
-        if world.fault_chance(0.05):
+        if world.should_inject_fault(0.05):
             raise Unavailable("TargetDown", "the acknowledgement was lost")
 
     def _record_gap(self, gap: FeedGap) -> None:
@@ -138,7 +138,7 @@ class SimulatedFeedTarget:
             "repeated deliveries" if change.revision in self._received_revisions else "first deliveries"
         ] += 1
         self._received_revisions.add(change.revision)
-        floor = self._checker.trimmed_revision(self._bucket)
+        floor = self._checker.feed_trimmed_up_to_revision(self._bucket)
         for earlier in reversed(self._checker.changes[self._bucket]):
             if earlier.key == change.key and earlier.revision < change.revision:
                 if earlier.revision > floor and earlier.revision not in self._received_revisions:
@@ -171,12 +171,12 @@ class FeedDeliveryHandler:
     async def handle(self, change: Change) -> None:
         await self._target.receive(change, self._sender)
 
-    async def handle_gap(self, gap: FeedGap) -> None:
+    async def handle_missed_changes(self, gap: FeedGap) -> None:
         await self._target.receive(gap, self._sender)
 
 
 @asynccontextmanager
-async def open_delivery(
+async def open_feed_delivery_handler(
     targets: dict[tuple[str, str], SimulatedFeedTarget], sender: Process, feed: Feed, subscription: Subscription
 ) -> AsyncIterator[FeedDeliveryHandler]:
     """Yield a handler that delivers to the subscription's target. `targets` is keyed by bucket and subscription

@@ -68,12 +68,12 @@ class ExpirationModel:
                     due
                     and old is not None
                     and all(
-                        self._is_older_than(one, old.noncurrent_days)
+                        self._is_older_than_days(one, old.noncurrent_days)
                         for one in _versions_that_determine_age(versions[index - 1], version)
                     )
                 )
             elif expiration.days:
-                due = self._is_older_than(version, expiration.days)
+                due = self._is_older_than_days(version, expiration.days)
             elif isinstance(version.body, DeleteMarker):
                 due = bool(expiration.expired_object_delete_marker)
             else:
@@ -83,10 +83,11 @@ class ExpirationModel:
                 return True
         return False
 
-    def is_upload_due(self, upload: Upload) -> bool:
+    def is_upload_due_for_abort(self, upload: Upload) -> bool:
         """Return whether a rule requires the multipart upload to be aborted."""
         return any(
-            upload.key.startswith(rule.scope.prefix or "") and self._is_older_than(upload, abort.days_after_initiation)
+            upload.key.startswith(rule.scope.prefix or "")
+            and self._is_older_than_days(upload, abort.days_after_initiation)
             for rule in self._rules
             if (abort := rule.abort_incomplete_multipart_upload) is not None
         )
@@ -96,7 +97,7 @@ class ExpirationModel:
         lock = version.lock
         return lock is not None and bool(lock.hold or (lock.retention and lock.retention.until_ms > self._now_ms))
 
-    def _is_older_than(self, one: Version | Upload, days: int | None) -> bool:
+    def _is_older_than_days(self, one: Version | Upload, days: int | None) -> bool:
         midnight_ms = self._now_ms - self._now_ms % DAY_MS
         return days is None or self._made_ms(one) + days * DAY_MS <= midnight_ms
 
@@ -131,7 +132,7 @@ class LifecycleChecker:
         self._true_ms = [0]  # the true (unskewed) time at which each metadata revision was created
 
     @contextmanager
-    def checking_command(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command_effects(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that it expired only what was due."""
         before = (
             BucketContents(self._rows, command.bucket)
@@ -147,7 +148,7 @@ class LifecycleChecker:
         judge = ExpirationModel(before.rules, self._world.true_ms, self._true_creation_ms)
         for upload in before.uploads:
             if upload not in after.uploads:
-                self._record_expiration("uploads", judge.is_upload_due(upload), upload)
+                self._record_expiration("uploads", judge.is_upload_due_for_abort(upload), upload)
         for key, versions in before.versions.items():
             left = after.versions.get(key, [])
             is_hidden = bool(left) and left[0] not in versions
@@ -186,7 +187,7 @@ class LifecycleChecker:
             return one.created_ms
         return self._true_ms[one.revision if isinstance(one, Version) else int.from_bytes(one.upload_id[:8])]
 
-    def find_overdue(self, bucket: str) -> str | None:
+    def find_overdue_expiration(self, bucket: str) -> str | None:
         """Describe a version or an upload that should have been expired by now, or return None.
 
         The check uses the stored creation dates, which a wrong clock may have put into the future.
@@ -197,4 +198,6 @@ class LifecycleChecker:
             for index, version in enumerate(versions):
                 if judge.is_due(key, versions, index) and not (index and judge.is_locked(version)):
                     return f"version {index} of {bucket}/{key} is overdue: {versions}"
-        return next((f"{upload} is overdue" for upload in contents.uploads if judge.is_upload_due(upload)), None)
+        return next(
+            (f"{upload} is overdue" for upload in contents.uploads if judge.is_upload_due_for_abort(upload)), None
+        )

@@ -33,7 +33,7 @@ class LockChecker:
         self._last: dict[str, BucketContents] = {}
 
     @contextmanager
-    def checking_command(self, command: AnyCommand) -> Iterator[None]:
+    def checking_command_effects(self, command: AnyCommand) -> Iterator[None]:
         """Wrap the application of a command, and check afterwards that it has respected all object locks."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))

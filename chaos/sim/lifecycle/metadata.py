@@ -46,7 +46,7 @@ class SkewedClockWorld(World):
     @property
     def now_ms(self) -> int:
         """The time of the metadata state machine, as the leader would stamp it on a command now."""
-        return self.leader.stamp(trio.current_time(), self.wall_ms)
+        return self.leader.advance_state_time_ms(trio.current_time(), self.wall_ms)
 
     def restart_members(self) -> None:
         """Simulate a restart of all members, after which the leader derives the time only from its log and its wall

@@ -42,15 +42,15 @@ class Workload:
         self._ids: dict[str, int] = {}
         weights: dict[Callable[[str, str], Awaitable[object]], int] = {
             self._put: 30,
-            self._import: 4 * (world.seed % 4),
+            self._import_version: 4 * (world.seed % 4),
             self._delete: 10,
             self._delete_version: 16,
             self._set_tags: 12,
             self._set_hold_or_retention: 20,
-            self._write_locked: 6,
+            self._write_to_object_lock_bucket: 6,
             self._set_default_retention: 1,
             self._create_upload: 2,
-            self._set_rules: 3,
+            self._set_lifecycle_rules: 3,
             self._switch_versioning: 1,
         }
         self._operations = [operation for operation, weight in weights.items() for _ in range(weight)]
@@ -60,7 +60,7 @@ class Workload:
         for name in BUCKETS:
             command = CreateBucket(name, "", Replicated(3), lock=BucketLock() if name == "locked" else None)
             self._ids[name] = (await self._meta.commit(command)).bucket.bucket_id
-            await self._set_rules(name, "")
+            await self._set_lifecycle_rules(name, "")
         await self._meta.commit(SetVersioning("versioned", "enabled"))
 
     async def run_client(self) -> None:
@@ -77,7 +77,7 @@ class Workload:
             PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._random_tags())
         )
 
-    async def _import(self, bucket: str, key: str) -> None:
+    async def _import_version(self, bucket: str, key: str) -> None:
         """Import a version or a delete marker with an old date and one of a few version ids."""
         date_ms = (self._world.true_ms // DAY_MS - self._random.randrange(4)) * DAY_MS
         original = OriginalAttributes(
@@ -112,7 +112,7 @@ class Workload:
             retention = self._random_retention() if self._world.chance(0.8) else None
             await self._meta.commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
 
-    async def _write_locked(self, _bucket: str, key: str) -> None:
+    async def _write_to_object_lock_bucket(self, _bucket: str, key: str) -> None:
         """Put, copy or complete an object in the bucket with object lock, often with a lock of its own."""
         bucket, chance = "locked", self._world.chance
         lock = Lock(self._random_retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
@@ -150,7 +150,7 @@ class Workload:
         for bucket in ("versioned", "locked"):
             await self._meta.commit(SetVersioning(bucket, "enabled" if self._world.chance(0.7) else "suspended"))
 
-    async def _set_rules(self, bucket: str, _key: str) -> None:
+    async def _set_lifecycle_rules(self, bucket: str, _key: str) -> None:
         rules = [self._random_rule() for _ in range(self._random.randrange(5))]
         await self._meta.commit(SetLifecycle(bucket, stored.encode(parse({"Rules": rules})) if rules else None))
 

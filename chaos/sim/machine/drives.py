@@ -149,7 +149,7 @@ class Drive:
 
     # ---- calls from simulated processes
 
-    def begin_call(self) -> None:
+    def begin_io_call(self) -> None:
         """Begin a call to the drive: sometimes let other threads or faults run first, and wait while the drive is
         frozen."""
         frame, stack_hash = sys._getframe(), 0
@@ -175,7 +175,7 @@ class Drive:
         return os_error(code)
 
     def wait_for_sync(self) -> None:
-        self.begin_call()
+        self.begin_io_call()
         WORLD.sleep(WORLD.random.expovariate(1 / self.sync_s))
 
     def maybe_fail_sync(self, inode: Inode) -> None:
@@ -190,31 +190,42 @@ class Drive:
         scheduled."""
         # If true, this sync does not make durable what other threads write while it runs.
         is_early = WORLD.random.random() < 0.3
-        (self.begin_call if is_early else self.wait_for_sync)()
+        (self.begin_io_call if is_early else self.wait_for_sync)()
         if inode is not None and inode.dirty:
             self.maybe_fail_sync(inode)
         for one in self.changed if inode is None else [inode]:
             one.make_durable()
         if inode not in self.changed:
-            self._make_moves_durable(lambda move: inode in (None, move.source.folder, move.target.folder))
+            self._make_entry_changes_durable(lambda move: inode in (None, move.source.folder, move.target.folder))
         if is_early:
             self.wait_for_sync()
 
-    def record_created(self, path: str) -> None:
+    def record_created_path(self, path: str) -> None:
         self.inode(path).touch()
-        self._record_move(
-            _UnsyncedEntryChange(self.inode(path), self._new_entry_for_removed_file(), self._entry_of(path), None)
+        self._record_entry_change(
+            _UnsyncedEntryChange(
+                self.inode(path), self._new_entry_for_removed_file(), self._directory_entry_for_path(path), None
+            )
         )
 
     def remove(self, path: str) -> None:
-        inode, source, target = self.inode(path), self._entry_of(path), self._new_entry_for_removed_file()
+        inode, source, target = (
+            self.inode(path),
+            self._directory_entry_for_path(path),
+            self._new_entry_for_removed_file(),
+        )
         _rename(source, target)
         self.on_removal(path)
         self.free_bytes += inode.size if inode in self.changed else 0
-        self._record_move(_UnsyncedEntryChange(inode, source, target, None))
+        self._record_entry_change(_UnsyncedEntryChange(inode, source, target, None))
 
     def rename(self, path: str, new: str) -> None:
-        inode, source, target, replaced = self.inode(path), self._entry_of(path), self._entry_of(new), None
+        inode, source, target, replaced = (
+            self.inode(path),
+            self._directory_entry_for_path(path),
+            self._directory_entry_for_path(new),
+            None,
+        )
         if source == target:
             return
         if Path(new).exists(follow_symlinks=False) and not (
@@ -222,7 +233,7 @@ class Drive:
         ):
             _rename(target, replaced := self._new_entry_for_removed_file())
         posix.rename(path, new)
-        self._record_move(_UnsyncedEntryChange(inode, source, target, replaced))
+        self._record_entry_change(_UnsyncedEntryChange(inode, source, target, replaced))
 
     # ---- power
 
@@ -239,7 +250,7 @@ class Drive:
                 modified = posix.fstat(inode.fd).st_mtime
                 inode.lose_unsynced_changes(is_kept)
                 posix.utime(inode.fd, (modified, modified))
-        self._make_moves_durable(is_kept)
+        self._make_entry_changes_durable(is_kept)
         while self._moves:
             move = self._moves.pop()
             _rename(move.target, move.source)
@@ -271,7 +282,7 @@ class Drive:
         self._moves = []
         return previous
 
-    def _make_moves_durable(self, is_chosen: Callable[[_UnsyncedEntryChange], bool]) -> None:
+    def _make_entry_changes_durable(self, is_chosen: Callable[[_UnsyncedEntryChange], bool]) -> None:
         """Make the selected directory changes durable, together with the earlier changes that they depend on."""
         needed: set[Inode | DirectoryEntry] = set()
         removed: set[Inode] = set()
@@ -287,12 +298,12 @@ class Drive:
                 left.append(move)
         self._moves = left[::-1]
 
-    def _record_move(self, move: _UnsyncedEntryChange) -> None:
+    def _record_entry_change(self, move: _UnsyncedEntryChange) -> None:
         self._moves.append(move)
         move.source.folder.touch()
         move.target.folder.touch()
 
-    def _entry_of(self, path: str) -> DirectoryEntry:
+    def _directory_entry_for_path(self, path: str) -> DirectoryEntry:
         folder, _, text = path.rpartition("/")
         return DirectoryEntry(self.inode(folder), text)
 

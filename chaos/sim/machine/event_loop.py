@@ -53,14 +53,14 @@ class Poller:
                 reschedule(self._writers.pop(end))
 
     def wait_readable(self, file: Any) -> Awaitable[None]:
-        return self._wait(_endpoint_of(file), self._readers)
+        return self._wait(_endpoint_of_socket(file), self._readers)
 
     def wait_writable(self, file: Any) -> Awaitable[None]:
-        return self._wait(_endpoint_of(file), self._writers)
+        return self._wait(_endpoint_of_socket(file), self._writers)
 
     def notify_closing(self, file: Any) -> None:
         for tasks in (self._readers, self._writers):
-            if (task := tasks.pop(_endpoint_of(file), None)) is not None:
+            if (task := tasks.pop(_endpoint_of_socket(file), None)) is not None:
                 reschedule(task, Error(trio.ClosedResourceError("another task closed this socket")))
 
     def close(self) -> None:
@@ -84,7 +84,7 @@ class Poller:
                 WORLD.wake(self._thread)
 
 
-def _endpoint_of(file: Any) -> Endpoint:
+def _endpoint_of_socket(file: Any) -> Endpoint:
     if (end := NETWORK.ends.get(file if isinstance(file, int) else file.fileno())) is None:
         raise os_error(errno.EBADF)
     return end

@@ -48,22 +48,22 @@ def resolve_path(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, st
     """
     fd = posix.open((parts := os.path.split(os.fsdecode(path)))[0] or ".", os.O_PATH, dir_fd=dir_fd)
     try:
-        return _find_drive(os.path.normpath(os.path.join(_path_of(fd), parts[1])))
+        return _find_drive(os.path.normpath(os.path.join(_path_of_descriptor(fd), parts[1])))
     finally:
         posix.close(fd)
 
 
-def drive_of(file: Any) -> Drive | None:
+def drive_of_file(file: Any) -> Drive | None:
     """Return the simulated drive that a file descriptor or a path is on, or None. Raises OSError if the file does not
     exist."""
     fd = posix.dup(file) if isinstance(file, int) else posix.open(file, os.O_PATH)
     try:
-        return _find_drive(_path_of(fd))[0]
+        return _find_drive(_path_of_descriptor(fd))[0]
     finally:
         posix.close(fd)
 
 
-def _path_of(fd: int) -> str:
+def _path_of_descriptor(fd: int) -> str:
     return posix.readlink(f"/proc/self/fd/{fd}")
 
 
@@ -82,13 +82,13 @@ def _open(path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
     if flags & os.O_TMPFILE == os.O_TMPFILE:
         return _track_descriptor(posix.open(path, flags, mode), None)
     if flags & (os.O_CREAT | os.O_TRUNC) and (drive := resolve_path(path, dir_fd)[0]):
-        drive.begin_call()
+        drive.begin_io_call()
     is_new = flags & os.O_CREAT and not posix.access(path, os.F_OK, dir_fd=dir_fd)
     fd = posix.open(path, flags & ~os.O_TRUNC, mode, dir_fd=dir_fd)
-    drive, path = _find_drive(_path_of(fd))
+    drive, path = _find_drive(_path_of_descriptor(fd))
     _track_descriptor(fd, drive.inode(path) if drive else None)
     if is_new and drive:
-        drive.record_created(path)
+        drive.record_created_path(path)
     elif flags & os.O_TRUNC and posix.fstat(fd).st_size:
         _truncate(fd, 0)
     return fd
@@ -145,7 +145,7 @@ def _pwrite(fd: int, data: Buffer, offset: int | None = None) -> int:
     """Simulate `os.pwrite`, or `os.write` if there is no offset."""
     if (inode := _inodes.get(fd)) is None:
         return posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
-    inode.drive.begin_call()
+    inode.drive.begin_io_call()
     view, size, start, flags = memoryview(data).cast("B"), inode.size, offset, fcntl.fcntl(fd, fcntl.F_GETFL)
     if start is None:
         start = size if flags & os.O_APPEND else os.lseek(fd, 0, os.SEEK_CUR)
@@ -185,7 +185,7 @@ def _truncate(file: Any, size: int, *, only_grows: bool = False) -> None:
     if (inode := drive.inode(path) if drive else _inodes.get(file)) is None:
         posix.truncate(file, max(size, posix.stat(file).st_size * only_grows))
         return
-    inode.drive.begin_call()
+    inode.drive.begin_io_call()
     if size > inode.size or not only_grows:
         inode.drive.consume_space(size - inode.size)
         inode.save_durable_range(size, inode.size)
@@ -214,12 +214,12 @@ def _fadvise(fd: int, _offset: int, length: int, advice: int) -> None:
 
 def sync_drive(path: Any) -> None:
     """Simulate syncfs(2): sync the entire drive that contains the path."""
-    if (drive := drive_of(path)) is not None:
+    if (drive := drive_of_file(path)) is not None:
         drive.sync(None)
 
 
 def _statvfs(path: Any) -> os.statvfs_result:
-    drive = drive_of(path)
+    drive = drive_of_file(path)
     total, free = (
         one // PAGE_BYTES for one in ((drive.total_bytes, drive.free_bytes) if drive else (TOTAL_BYTES,) * 2)
     )
@@ -231,7 +231,7 @@ def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True)
     separate device."""
     found = posix.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
     if (numbers := _simulated_inode_numbers.get((found.st_dev, found.st_ino))) is None:
-        drive = drive_of(path) if follow_symlinks and dir_fd is None else resolve_path(path, dir_fd)[0]
+        drive = drive_of_file(path) if follow_symlinks and dir_fd is None else resolve_path(path, dir_fd)[0]
         numbers = (next(_serials), [*DRIVES.values()].index(drive) + 1) if drive else (found.st_ino, 0)
         _simulated_inode_numbers[found.st_dev, found.st_ino] = numbers
     times = (*(found[8],) * 3, *(found.st_mtime,) * 3, *(found.st_mtime_ns,) * 3)
@@ -313,7 +313,7 @@ def _read_proc_file(path: str) -> str:
         points = enumerate(drive.folder if drive else "/" for drive in drives)
         return "".join(f"{number} 0 4000:{number} / {point} rw - ext4 drive rw\n" for number, point in points)
     if found := re.fullmatch(r"/proc/self/fdinfo/(\d+)", path):
-        return f"mnt_id: {drives.index(drive_of(int(found[1])))}\n"
+        return f"mnt_id: {drives.index(drive_of_file(int(found[1])))}\n"
     if found := re.fullmatch(r"/proc/(\d+)/stat", path):
         process = WORLD.processes.get(int(found[1]))
         if process is not None and process.code is None and process.host is host:
@@ -327,24 +327,24 @@ def _read_proc_file(path: str) -> str:
 def _mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
     drive, path = resolve_path(path, dir_fd)
     if drive is not None and not os.path.lexists(path):
-        drive.begin_call()
+        drive.begin_io_call()
         drive.consume_space(PAGE_BYTES)
     posix.mkdir(path, mode)
     if drive is not None:
-        drive.record_created(path)
+        drive.record_created_path(path)
 
 
 def _symlink(target: Any, path: Any, *_: object) -> None:
     drive, path = resolve_path(path)
     posix.symlink(target, path)
     if drive is not None:
-        drive.record_created(path)
+        drive.record_created_path(path)
 
 
 def _remove(remove: Callable[[str], None], path: Any, *, dir_fd: int | None = None) -> None:
     drive, path = resolve_path(path, dir_fd)
     if drive is not None:
-        drive.begin_call()
+        drive.begin_io_call()
     is_folder = stat.S_ISDIR(posix.lstat(path).st_mode)
     if drive is None or is_folder != (remove is posix.rmdir) or (is_folder and posix.listdir(path)):
         remove(path)  # on a simulated drive, the real call only serves to raise the correct error
@@ -359,7 +359,7 @@ def _rename(source: Any, target: Any) -> None:
     if drive is None:
         posix.rename(source, target)
     else:
-        drive.begin_call()
+        drive.begin_io_call()
         drive.rename(source, target)
 
 

@@ -88,18 +88,18 @@ class Endpoint:
         """Open this endpoint in the running process, and return its descriptor."""
         self._descriptor = next(NETWORK.descriptors)
         NETWORK.ends[self._descriptor] = self
-        self.share(WORLD.process)
+        self.share_with_process(WORLD.process)
         return self._descriptor
 
-    def share(self, process: Process) -> None:
+    def share_with_process(self, process: Process) -> None:
         """Keep the endpoint open until `process` has also closed it."""
         process.cleanups[self] = partial(self.close, process)
         self._holders.add(process)
 
-    def share_with_holders(self, other: "Endpoint") -> None:
+    def share_with_users_of_endpoint(self, other: "Endpoint") -> None:
         """Share this endpoint with all processes that have the endpoint `other` open."""
         for process in other._holders:
-            self.share(process)
+            self.share_with_process(process)
 
     def is_readable(self) -> bool:
         return bool(self._received or self._has_ended or self.accept_queue or self.is_broken)
@@ -250,7 +250,7 @@ class Endpoint:
             WORLD.call_later(RETRANSMIT_S, self._deliver_next_packet)
 
 
-def open_pair(flags: int = 0) -> tuple[int, int]:
+def open_endpoint_pair(flags: int = 0) -> tuple[int, int]:
     """Return the descriptors of two connected endpoints, like `os.pipe2`."""
     one, other = Endpoint(socket.AF_UNIX, WORLD.process.host), Endpoint(socket.AF_UNIX, WORLD.process.host)
     one.peer, other.peer = other, one

@@ -21,7 +21,7 @@ import trio
 from outcome import Outcome, capture
 
 from chaos.sim.machine.files import DRIVES, USER, CallbackStream
-from chaos.sim.machine.network import NETWORK, open_pair, os_error
+from chaos.sim.machine.network import NETWORK, open_endpoint_pair, os_error
 from chaos.sim.machine.scheduler import WORLD, Host, Process, do_nothing, replace_attributes
 
 CORES = 2
@@ -70,7 +70,7 @@ class SimulatedPopen:
         elif options.get("stderr") != subprocess.STDOUT:
             self._stderr = self._output_stream(options.get("stderr") or inherited, self._captured[1])
         for fd in options.get("pass_fds", ()):
-            NETWORK.ends[fd].share(self.process)
+            NETWORK.ends[fd].share_with_process(self.process)
         if options.get("preexec_fn") or options.get("stdin") == subprocess.PIPE:
             WORLD.process.cleanups[self] = self.terminate
         if not self.process.host.is_on:
@@ -237,8 +237,8 @@ def _signal_group(group: int, number: int) -> None:
 
 
 def _open_pidfd(pid: int) -> int:
-    process, (ours, theirs) = _find_live_process(pid), open_pair()
-    NETWORK.ends[theirs].share(process)
+    process, (ours, theirs) = _find_live_process(pid), open_endpoint_pair()
+    NETWORK.ends[theirs].share_with_process(process)
     os.close(theirs)
     return ours
 

@@ -14,7 +14,7 @@ from math import inf
 from typing import Any, Self
 
 from chaos.sim.machine import files
-from chaos.sim.machine.network import NETWORK, Endpoint, open_pair, os_error
+from chaos.sim.machine.network import NETWORK, Endpoint, open_endpoint_pair, os_error
 from chaos.sim.machine.scheduler import WORLD, Host, replace_attributes
 
 _LOCAL_ADDRESSES = ("127.0.0.1", "0.0.0.0", "")  # noqa: S104 - not a real socket
@@ -169,7 +169,7 @@ class Socket:
         sent = end.send(memoryview(b"".join(parts)), passed)
         for fd in fds:
             if fd in NETWORK.ends and end.peer is not None:
-                NETWORK.ends[fd].share_with_holders(end.peer)
+                NETWORK.ends[fd].share_with_users_of_endpoint(end.peer)
         return sent
 
     def recv_fds(self, most: int, *_: int) -> tuple[bytes, list[int], int, None]:
@@ -265,7 +265,7 @@ def install() -> None:
     replace_attributes(
         socket,
         socket=Socket,
-        socketpair=lambda: tuple(Socket(fileno=fd) for fd in open_pair()),
+        socketpair=lambda: tuple(Socket(fileno=fd) for fd in open_endpoint_pair()),
         send_fds=Socket.send_fds,
         recv_fds=Socket.recv_fds,
         getaddrinfo=_numeric_getaddrinfo,
@@ -277,7 +277,7 @@ def install() -> None:
     replace_attributes(select, poll=Poll)
     replace_attributes(
         os,
-        pipe2=open_pair,
+        pipe2=open_endpoint_pair,
         read=_dispatch_by_descriptor(os.read, Socket.recv),
         write=_dispatch_by_descriptor(os.write, Socket.send),
         close=_dispatch_by_descriptor(os.close, Socket.close),

@@ -15,7 +15,7 @@ from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.jobs import version_fingerprint
 from metaraft.protocol.model import Inline
 from metaraft.rows.bucket_snapshots import timeline
-from metaraft.rows.bucket_snapshots.versions import must_preserve
+from metaraft.rows.bucket_snapshots.versions import must_preserve_version
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.jobs import current_object_in_view
 from metaraft.state import jobs, objects, versions
@@ -24,7 +24,7 @@ from metaraft.state.bucket_snapshots import history, snapshots, trimming
 from metaraft.state.counters import Counters
 from metaraft.state.jobs import JobStepApplier
 from metaraft.state.transactions import UndoLog
-from metaraft.state.trash import release_body
+from metaraft.state.trash import release_deleted_version_body
 
 _snapshot_mutant = partial(mutant, simulator=simulate_bucket_snapshots)
 
@@ -62,18 +62,22 @@ def _(*_: Any) -> None:
     """a failed condition of a check or a rename does not abort its transaction"""
 
 
-def _release_without_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
+def _release_version_without_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
     return original(counters, bucket, replace(found, version=replace(found.version, body=Inline(b""))))
 
 
 @_snapshot_mutant(
-    "keeps no references", versions, "_delete_version_row", _EXACT, (trimming, "release_version", _release_without_body)
+    "keeps no references",
+    versions,
+    "_delete_version_row",
+    _EXACT,
+    (trimming, "release_deleted_version", _release_version_without_body),
 )
 def _(original: Any, counters: Counters, location: Any, found: Any, revision: int) -> Any:
     """an old version that a snapshot keeps releases its chunks immediately, instead of when it is trimmed"""
     released = original(counters, location, found, revision)
-    is_kept = must_preserve(location.bucket, found.version.revision)
-    return release_body(counters, location.bucket.space, found.version.body) if is_kept else released
+    is_kept = must_preserve_version(location.bucket, found.version.revision)
+    return release_deleted_version_body(counters, location.bucket.space, found.version.body) if is_kept else released
 
 
 @_snapshot_mutant("trims under a snapshot", trimming, "is_needed_by_snapshot", _EXACT)
@@ -101,17 +105,17 @@ def _(original: Any, rows: Any, bucket: Any, time_ms: int, *rest: Any) -> Any:
     return earlier if isinstance(earlier, int) else original(rows, bucket, time_ms, *rest)
 
 
-@_snapshot_mutant("forgets former tags", objects, "preserve_attributes", _EXACT)
+@_snapshot_mutant("forgets former tags", objects, "preserve_tags_acl_and_lock", _EXACT)
 def _(*_: Any) -> None:
     """tags that are set later also appear in older snapshots"""
 
 
-@_snapshot_mutant("trims without the trash", trimming, "add_trash", _FREED)
+@_snapshot_mutant("trims without the trash", trimming, "write_trash_row", _FREED)
 def _(*_: Any) -> None:
     """a trimmed version never releases its chunk references"""
 
 
-@_snapshot_mutant("trims nothing after a removal", snapshots, "extend_trim_range", _FREED)
+@_snapshot_mutant("trims nothing after a removal", snapshots, "extend_revision_range_to_trim", _FREED)
 def _(_original: Any, unchanged: Any, *_: Any) -> Any:
     """versions that only a removed snapshot needed are never freed"""
     return unchanged
@@ -126,12 +130,14 @@ def _(_original: Any, unchanged: Any, *_: Any) -> Any:
 def _(original: Any, self: JobStepApplier, step: Any, counts: Any) -> Any:
     """a restore overwrites objects that a client has written since the restore began"""
     return original(
-        self, replace(step, target=version_fingerprint(current_object_in_view(self.views()[1], step.key))), counts
+        self,
+        replace(step, target=version_fingerprint(current_object_in_view(self.source_and_target_views()[1], step.key))),
+        counts,
     )
 
 
 @_snapshot_mutant(
-    "pins no point", jobs, "put_timeline", "restore: its source snapshot or time is kept until it finishes"
+    "pins no point", jobs, "put_history_timeline", "restore: its source snapshot or time is kept until it finishes"
 )
 def _(*_: Any) -> None:
     """the snapshot or point in time that a running job reads can be trimmed"""

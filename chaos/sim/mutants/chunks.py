@@ -42,10 +42,12 @@ def _(original: Any, counters: Any, space: int, stored: StoredChunk) -> Any:
     return original(counters, space, msgspec.structs.replace(stored, acks=acks))
 
 
-@_chunk_mutant("commits again without renewal", PendingChunks, "renew_after_refusal", "garbage collection")
+@_chunk_mutant(
+    "commits again without renewal", PendingChunks, "renew_chunks_after_refused_commit", "garbage collection"
+)
 async def _(_: Any, self: PendingChunks) -> None:
     """a writer whose acknowledgements were refused as too old resends them as new, without renewing the chunks"""
-    info = await self._read_space(since=0.0)
+    info = await self._read_disks_and_revision(since=0.0)
     for chunk in self._chunks.values():
         chunk.acks = dict.fromkeys(chunk.acks, info.revision + 1)
 
@@ -71,12 +73,12 @@ def _is_surplus_ignoring_zones(original: Any, counters: Any, space: int, _scheme
     return original(counters, space, Replicated(1), chunk, replica)
 
 
-def _keep_first_holders(_: Any, chunk: Any, holders: list[bytes], _zones: Zones) -> tuple[bytes, ...]:
+def _keep_replicas_on_first_disks(_: Any, chunk: Any, holders: list[bytes], _zones: Zones) -> tuple[bytes, ...]:
     return tuple(holders[: chunk.scheme.disks])
 
 
 _DROPS_ANY = (chunks, "_is_surplus_replica", _is_surplus_ignoring_zones)
-_KEEPS_FIRST = (replica_plan, "_replicas_to_keep", _keep_first_holders)
+_KEEPS_FIRST = (replica_plan, "_replicas_to_keep", _keep_replicas_on_first_disks)
 
 
 @_chunk_mutant("counts disks", Zones, "is_durable", _ZONES)
@@ -100,4 +102,4 @@ def _(_: Any, self: replica_plan.DiskSet, chunk: Any, usable: Any) -> Any:
 @_chunk_mutant("drains into one zone", replica_plan, "_replicas_to_keep", _ZONES, _DROPS_ANY)
 def _(*arguments: Any) -> Any:
     """a drain drops the last replica in a second zone, so that all replicas are in one zone"""
-    return _keep_first_holders(*arguments)
+    return _keep_replicas_on_first_disks(*arguments)

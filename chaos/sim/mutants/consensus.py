@@ -95,7 +95,7 @@ def _(original: Any, self: FollowerProgress, answer: AppendResponse, log: Log, n
     return counts
 
 
-@mutant("commits old terms by counting", RaftEngine, "advance_commit", "Raft, figure 8")
+@mutant("commits old terms by counting", RaftEngine, "advance_commit_index", "Raft, figure 8")
 def _(_: Any, self: RaftEngine) -> None:
     """a leader commits entries of earlier terms by counting their replicas"""
     matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
@@ -104,7 +104,7 @@ def _(_: Any, self: RaftEngine) -> None:
         self._SyncObj__raftCommitIndex = index
 
 
-@mutant("answers before a commit", RaftEngine, "advance_commit", "Raft, 5.3")
+@mutant("answers before a commit", RaftEngine, "advance_commit_index", "Raft, 5.3")
 def _(_: Any, self: RaftEngine) -> None:
     """a leader commits entries that no follower has"""
     if self.log.last_index >= self._noop_index:
@@ -115,7 +115,7 @@ def _(_: Any, self: RaftEngine) -> None:
 def _(original: Any, self: RaftEngine, data: bytes) -> tuple[int, int]:
     """a leader counts its own copy of an entry before it has synced the entry to disk"""
     position: tuple[int, int] = original(self, data)
-    self.advance_commit()
+    self.advance_commit_index()
     return position
 
 
@@ -174,7 +174,7 @@ def _(original: Any, self: RaftCore, **given: Any) -> Ready:
     return msgspec.structs.replace(ready, appends=[*ready.appends, *ready.messages], messages=[])
 
 
-def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
+def _open_segment_without_sync(disk: Disk, segment: segments.Segment) -> None:
     segment.fd = disk.open(segment.path)
     segment.allocated = disk.size(segment.fd)
 
@@ -187,7 +187,7 @@ def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
 )
 def _(_: Any, disk: Disk, segment: segments.Segment, _headroom_bytes: int) -> bool:
     """after a restart, a member treats everything that it reads from the page cache as synced"""
-    _open_unsynced(disk, segment)
+    _open_segment_without_sync(disk, segment)
     return True
 
 
@@ -212,7 +212,7 @@ def _(original: Any, disk: Disk, segment: segments.Segment, headroom_bytes: int)
     end, segment.end = segment.end, max(segment.end, used)
     if segment.end == end:
         return bool(original(disk, segment, headroom_bytes))
-    _open_unsynced(disk, segment)
+    _open_segment_without_sync(disk, segment)
     assert segment.fd is not None
     disk.fdatasync(segment.fd)
     return True
@@ -236,7 +236,7 @@ def _(_: Any, self: Database) -> int:
     return self.applied
 
 
-def _reset_without_check(original: Any, self: journal.Journal, index: int, term: int) -> None:
+def _reset_journal_without_check(original: Any, self: journal.Journal, index: int, term: int) -> None:
     if self.first_index < index <= self.last_index:
         self.truncate_from(index)
     original(self, index, term)
@@ -249,7 +249,7 @@ def _reset_without_check(original: Any, self: journal.Journal, index: int, term:
     install,
     "require_snapshot_beyond_log",
     "PySyncObj",
-    (journal.Journal, "reset", _reset_without_check),
+    (journal.Journal, "reset", _reset_journal_without_check),
     simulator=partial(simulate_scenario, "late snapshot"),
 )
 def _(*_: Any) -> None:

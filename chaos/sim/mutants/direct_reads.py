@@ -14,7 +14,7 @@ from metaraft.protocol.command_and_query import Command
 from metaraft.raft.core import CoreStatus
 from metaraft.state.machine import decode_batch
 
-_original_record_proposed = UnappliedKeys.record_proposed
+_original_record_proposed = UnappliedKeys.record_proposed_batch
 
 
 def _record_keys_at_execution(original: Any, self: Process, number: int) -> None:
@@ -29,7 +29,7 @@ def _record_keys_at_execution(original: Any, self: Process, number: int) -> None
 @mutant(
     "names keys when executed",
     UnappliedKeys,
-    "record_proposed",
+    "record_proposed_batch",
     "an earlier version of Trilith",
     (Process, "_execute_entries", _record_keys_at_execution),
 )
@@ -37,7 +37,7 @@ def _(*_: Any) -> None:
     """the leader reports a write to direct readers only when it executes it, which a follower may do earlier"""
 
 
-@mutant("reads unapplied keys directly", notices, "_may_lack_write_to", "direct reads, condition 3")
+@mutant("reads unapplied keys directly", notices, "_may_lack_write_to_key", "direct reads, condition 3")
 def _(*_: Any) -> bool:
     """a key is read directly although the database may lack a write to it"""
     return False
@@ -61,7 +61,7 @@ def _(original: Any, self: NoticeEncoder, status: CoreStatus, _applied: int, *re
     return original(self, status, status.commit, *rest, **named)
 
 
-@mutant("trusts a follower that lags", UnappliedKeys, "keys_changed_after", "direct reads on several hosts")
+@mutant("trusts a follower that lags", UnappliedKeys, "keys_changed_after_index", "direct reads on several hosts")
 def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
     """the leader tells direct readers which keys its own database lacks, not which keys the follower's lacks"""
     return self.keys
@@ -85,7 +85,7 @@ def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     return original([found[0] and found[0]._replace(majority=1)], key, not_before)
 
 
-@mutant("lists a database that lags", notices, "has_applied", "direct listings")
+@mutant("lists a database that lags", notices, "has_member_applied_index", "direct listings")
 def _(original: Any, notice: Any, index: int) -> Any:
     """a listing reads a database that lacks the last committed entry"""
     return original(notice, index - 1)

@@ -37,7 +37,7 @@ def _(original: Any, self: Any, change: Any, now: float) -> None:
     self._keys[change.key].rotate(-1)
 
 
-@_feed_mutant("silent gap", trimming, "with_new_generation")
+@_feed_mutant("silent gap", trimming, "with_new_delivery_generation")
 def _(original: Any, subscription: Any, generation: int) -> Any:
     """the feed's size limit moves a cursor forward, and the target is not told about the gap"""
     return original(replace(subscription, gap=None), generation)

@@ -35,10 +35,10 @@ def _(original: Any, self: RevisionShard, prefix: bytes, seen: int) -> None:
     """after a million puts, a daemon forgets all acknowledgements and treats every chunk as recently written"""
     original(self, prefix, seen)
     if len(self.revisions) > 1_000_000 // SHARDS:
-        self.drop_oldest(len(self.revisions))
+        self.drop_oldest_entries(len(self.revisions))
 
 
-@_scenario_mutant(scenarios.check_late_deletion, "forgets without a floor", RevisionShard, "drop_oldest")
+@_scenario_mutant(scenarios.check_late_deletion, "forgets without a floor", RevisionShard, "drop_oldest_entries")
 def _(_: Any, self: RevisionShard, count: int) -> None:
     """a daemon forgets old acknowledged puts without raising the revision that it assumes for unknown chunks"""
     self._remove(0, count)
@@ -52,14 +52,14 @@ def _(original: Any, self: RevisionShard, prefix: bytes, seen: int) -> None:
     original(self, prefix, seen)
 
 
-@_scenario_mutant(scenarios.check_late_deletion, "drops a batch unchecked", chunks, "_drop_holders")
+@_scenario_mutant(scenarios.check_late_deletion, "drops a batch unchecked", chunks, "_remove_disks_from_chunk_row")
 def _(original: Any, counters: Any, space: int, dropped: Any, _horizon: int) -> Any:
     """`DropGarbage` removes disks from the metadata of a chunk that was referenced again"""
     return original(counters, space, dropped, None)
 
 
 @_scenario_mutant(
-    scenarios.check_reuse_of_queued_garbage, "deletes under the newest horizon", garbage_queues, "next_batch"
+    scenarios.check_reuse_of_queued_garbage, "deletes under the newest horizon", garbage_queues, "next_deletion_batch"
 )
 def _(original: Any, queue: Any) -> Any:
     """a queued replica is deleted with a later garbage collection horizon than it was marked with"""
@@ -67,7 +67,10 @@ def _(original: Any, queue: Any) -> Any:
 
 
 @_scenario_mutant(
-    scenarios.check_acknowledgements_expire, "sends the horizon only with garbage", garbage_collector, "send_horizon"
+    scenarios.check_acknowledgements_expire,
+    "sends the horizon only with garbage",
+    garbage_collector,
+    "send_gc_horizon_to_daemons",
 )
 async def _(*_: Any) -> None:
     """a daemon that has no garbage never drops its records of old acknowledged puts from memory"""
@@ -115,13 +118,13 @@ def _(*_: Any) -> None:
     """garbage that did not fit into a deletion queue is not marked again"""
 
 
-@_scenario_mutant(scenarios.check_deletion_backlog, "rests despite a backlog", Throttle, "pause_after")
+@_scenario_mutant(scenarios.check_deletion_backlog, "rests despite a backlog", Throttle, "pause_after_step")
 async def _(_: Any, _self: Throttle, work_s: float) -> None:
     """the collector always pauses three times as long as it worked, even with a backlog"""
     await trio.sleep(3 * work_s)
 
 
-@_scenario_mutant(scenarios.check_garbage_on_offline_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
+@_scenario_mutant(scenarios.check_garbage_on_offline_disk, "keeps no cursor", garbage_collector, "mark_garbage_cursor")
 def _(*_: Any) -> bytes:
     """every round marks the garbage of a disk that is down again"""
     return b""
@@ -136,7 +139,7 @@ def _(_: Any, self: GarbageCollector, _queues: DeletionQueues) -> set[bytes]:
 
 
 @_scenario_mutant(
-    scenarios.check_backup_holds_garbage, "passes a backup's hold", GarbageCollector, "_revisions_retained_by_backups"
+    scenarios.check_backup_delays_deletion, "passes a backup's hold", GarbageCollector, "_revisions_retained_by_backups"
 )
 async def _(*_: Any) -> list[int]:
     """the collector's cursor skips garbage that a running backup still holds"""
@@ -160,6 +163,8 @@ async def _(*_: Any) -> None:
     """the collector's cursor does not return to the start once an hour"""
 
 
-@_scenario_mutant(scenarios.check_surplus_replicas, "forgets dropped replicas", OrphanSweep, "schedule_deletion")
+@_scenario_mutant(
+    scenarios.check_surplus_replicas, "forgets dropped replicas", OrphanSweep, "schedule_replica_deletion"
+)
 def _(*_: Any) -> None:
     """replicas that repair has dropped are not deleted until the next sweep for orphans"""

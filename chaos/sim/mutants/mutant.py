@@ -28,15 +28,17 @@ class Mutant(NamedTuple):
     """The simulator that must find this mutant."""
 
     @contextlib.contextmanager
-    def planted(self) -> Iterator[None]:
+    def patched_into_product(self) -> Iterator[None]:
         """Patch the bug into the product for the duration of the context."""
         with contextlib.ExitStack() as stack:
             for owner, attribute, faulty in ((self.owner, self.attribute, self.faulty), *self.also):
-                stack.enter_context(patch.object(owner, attribute, _bind_original(vars(owner)[attribute], faulty)))
+                stack.enter_context(
+                    patch.object(owner, attribute, _bind_original_function(vars(owner)[attribute], faulty))
+                )
             yield
 
 
-def _bind_original(original: Any, faulty: FaultyFunction) -> Any:
+def _bind_original_function(original: Any, faulty: FaultyFunction) -> Any:
     def call(*arguments: Any, **named: Any) -> Any:
         return faulty(original, *arguments, **named)
 

@@ -71,7 +71,7 @@ async def _(_: Any, *arguments: Any) -> None:
     await BandwidthLimiter.wait(*arguments)
 
 
-@_repair_mutant("repairs alone", RepairProgressTracker, "_is_worth_sharing", _SLICES)
+@_repair_mutant("repairs alone", RepairProgressTracker, "_is_scan_worth_dividing", _SLICES)
 async def _(*_: Any) -> bool:
     """the steward that holds the lease does all the repair work alone"""
     return False
@@ -83,13 +83,13 @@ async def _(original: Any, self: Scanner, part: Any, cursor: Any, _earlier: Any,
     await original(self, part, cursor, (), passed)
 
 
-@_repair_mutant("forgets the cursors", SharedScans, "_load_slices", _SLICES)
+@_repair_mutant("forgets the cursors", SharedScans, "_load_slice_progress", _SLICES)
 async def _(original: Any, self: SharedScans, scan: Any) -> Any:
     """a steward that takes over a part of the replica scan starts that part again from the beginning"""
     return [SliceScan(part.number, part.scan) for part in await original(self, scan)]
 
 
-@_repair_mutant("discards a search", Reconciler, "_run_search", _SLICES)
+@_repair_mutant("discards a search", Reconciler, "_run_repair_search", _SLICES)
 async def _(original: Any, self: Reconciler, scan: Any, disks: Any) -> None:
     """a second disk failure, or a new lease holder, restarts the search for lost replicas from the beginning"""
     await original(self, replace(scan, number=0), disks)
@@ -101,7 +101,7 @@ async def _(original: Any, self: RepairProgressTracker, number: int) -> Any:
     return (await original(self, number))[0], True
 
 
-@_repair_mutant("trusts a daemon that did not answer", Reconciler, "_unresponsive_during_scan", _REPORTS)
+@_repair_mutant("trusts a daemon that did not answer", Reconciler, "_daemons_that_missed_scan", _REPORTS)
 def _(*_: Any) -> Any:
     """a replica scan counts as complete although a daemon did not respond in time"""
     return ()

@@ -7,21 +7,21 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.sim.mutants.mutant import mutant
-from chaos.sim.simulate_absence import simulate_absence
+from chaos.sim.simulate_absence import simulate_absent_member
 from metaraft.journal.index import LogIndex
 from metaraft.journal.journal import Journal
 from metaraft.protocol.messages import LeaderUpdate
 from metaraft.raft.core import CoreStatus
 from metaraft.server.health_reports import HealthReports
 from metaraft.snapshot import fetch
-from metaraft.snapshot.log_retention import LogRetention, RetentionLimits
+from metaraft.snapshot.log_retention import LogRetention, LogRetentionLimits
 
 _PAGE = "docs/internals/raft-snapshots.md"
-_in_absence = partial(mutant, source=_PAGE, simulator=simulate_absence)
+_in_absence = partial(mutant, source=_PAGE, simulator=simulate_absent_member)
 
 
 @_in_absence("keeps only the tail", LogRetention, "compaction_index")
-def _(original: Any, self: LogRetention, journal: Journal, allowance: RetentionLimits, mirrored: int) -> Any:
+def _(original: Any, self: LogRetention, journal: Journal, allowance: LogRetentionLimits, mirrored: int) -> Any:
     """no log is retained for an absent member"""
     return original(self, journal, allowance._replace(absent=allowance.tail), mirrored)
 
@@ -32,7 +32,7 @@ def _(original: Any, self: LogRetention, status: CoreStatus, *rest: Any) -> None
     original(self, replace(status, match={slot: match or status.commit for slot, match in status.match.items()}), *rest)
 
 
-@_in_absence("follower forgets the absent", LogRetention, "follow_leader")
+@_in_absence("follower forgets the absent", LogRetention, "adopt_leader_retention")
 def _(original: Any, self: LogRetention, note: LeaderUpdate, now: float) -> None:
     """only the leader retains the log for an absent member, and the followers do not"""
     original(self, replace(note, needed_from=note.commit), now)
@@ -52,7 +52,7 @@ def _(*_: Any) -> dict[int, int]:
 
 
 @_in_absence("holds the log without limit", LogRetention, "compaction_index")
-def _(original: Any, self: LogRetention, journal: Journal, allowance: RetentionLimits, mirrored: int) -> Any:
+def _(original: Any, self: LogRetention, journal: Journal, allowance: LogRetentionLimits, mirrored: int) -> Any:
     """the log is retained without limit, so a slow snapshot transfer fills the drives of the voters"""
     return original(self, journal, allowance._replace(most=journal.bytes), mirrored)
 

@@ -37,20 +37,22 @@ def _(*_: Any) -> tuple[()]:
     return ()
 
 
-@_rewrite_mutant("swaps any draft", rewrites, "_check_movable_by_reference", _FITS)
+@_rewrite_mutant("swaps any draft", rewrites, "_check_rewrite_matches_queue_entry", _FITS)
 def _(original: Any, subject: Any, command: Any) -> Any:
     """a rewrite installs the new body from another attempt, which may use a different encryption key"""
     draft = subject.queued.draft
     return original(subject, command if draft is None else replace(command, attempt=draft.attempt))
 
 
-@_rewrite_mutant("joins two attempts", rewrites, "_references_before", _FITS)
+@_rewrite_mutant("joins two attempts", rewrites, "_references_before_index", _FITS)
 def _(original: Any, begun: Any, start: int, seal: bytes) -> Any:
     """a rewritten part continues from chunks that were encrypted with another part key"""
     return original(begun, start, seal if begun is None else begun.seal)
 
 
-@_rewrite_mutant("trashes shared parts", rewrites, "release_body", "rewrites: a copy keeps the parts that it shares")
+@_rewrite_mutant(
+    "trashes shared parts", rewrites, "release_deleted_version_body", "rewrites: a copy keeps the parts that it shares"
+)
 def _(original: Any, counters: Any, space: int, body: Any) -> Any:
     """a finished rewrite releases the old parts although a copy of the object still uses them"""
     released = original(counters, space, body)
@@ -72,7 +74,10 @@ def _(*_: Any) -> None:
 
 
 @_rewrite_mutant(
-    "counts a moved version twice", classes, "update_class_counts", "storage classes: their usage counts are exact"
+    "counts a moved version twice",
+    classes,
+    "update_storage_class_counts",
+    "storage classes: their usage counts are exact",
 )
 def _(original: Any, counters: Any, stored: Any, sign: int) -> None:
     """a transition does not subtract a version from the usage of its previous storage class"""

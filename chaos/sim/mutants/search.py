@@ -53,7 +53,7 @@ _decode = msgspec.json.Decoder(MutantSearchResult).decode
 def search_for_mutant(mutant: Mutant, seeds: Iterable[int]) -> MutantSearchResult:
     """Plant the mutant, run seeds until one violates an invariant, and return the result."""
     tried, seed = 0, -1
-    with mutant.planted():
+    with mutant.patched_into_product():
         for seed in seeds:
             tried += 1
             broken = mutant.simulate(seed).broken
@@ -69,7 +69,7 @@ def mutants_by_name(names: Sequence[str]) -> list[Mutant]:
     return [known[name] for name in names] if names else list(MUTANTS)
 
 
-def search_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[MutantSearchResult]:
+def search_for_mutants_in_parallel(names: Sequence[str], seeds: int, jobs: int) -> list[MutantSearchResult]:
     """Search for the named mutants in `jobs` parallel processes, and return the results in order."""
     names = [mutant.name for mutant in mutants_by_name(names)]
     command = [sys.executable, "-P", "-m", "chaos", "mutants", "--json", "--seeds", str(seeds)]

@@ -43,13 +43,13 @@ def _(original: Any, holder: str, lease_epoch: int, epoch: int, _is_working: boo
     return original(holder, lease_epoch, epoch, is_working=False)
 
 
-@_slice_mutant("hands over with requests in flight", StewardLease, "_work_on_share", _ALONE)
+@_slice_mutant("hands over with requests in flight", StewardLease, "_run_share_workers", _ALONE)
 def _(original: Any, holder: Any, run: Any, workers: Any) -> Any:
     """a steward hands over part of its key space without waiting for the responses to its pending requests"""
     return original(holder, run, [replace(worker, finish=trio.lowlevel.checkpoint) for worker in workers])
 
 
-@_slice_mutant("lists the keys of all slices", Share, "has_key", _ALONE)
+@_slice_mutant("lists the keys of all slices", Share, "covers_object_key", _ALONE)
 def _(*_: Any) -> bool:
     """a steward's listing of pending work also includes the keys that are assigned to other stewards"""
     return True
@@ -67,7 +67,7 @@ def _(_original: Any, one: Any, command: Any) -> Any:
     return one.holder == command.holder
 
 
-@_slice_mutant("accepts a former share", slices, "_epoch_has_slices", _EPOCH)
+@_slice_mutant("accepts a former share", slices, "_epoch_has_assigned_work", _EPOCH)
 def _(_original: Any, _counters: Any, epoch: int) -> bool:
     """a steward's commands are applied although its claim to a part of the key space has expired"""
     return epoch > LEASE_EPOCH_MAX
@@ -85,19 +85,19 @@ def _(original: Any, held: Any, own: Any) -> Any:
     return original(held, own) | own.share.slices
 
 
-@_slice_mutant("accepts the lease for slices", slices, "_epoch_has_slices", _LEVEL)
+@_slice_mutant("accepts the lease for slices", slices, "_epoch_has_assigned_work", _LEVEL)
 def _(original: Any, counters: Any, epoch: int) -> Any:
     """the commands of a steward from an earlier release, which holds no part of the key space, are applied"""
     return original(counters, epoch) or epoch == lease.read_lease(counters).epoch
 
 
-@_slice_mutant("lists work for an earlier release", backlogs, "share_for_query", _LEVEL)
+@_slice_mutant("lists work for an earlier release", backlogs, "work_share_for_query", _LEVEL)
 def _(original: Any, rows: Any, epoch: int | None) -> Any:
     """a steward from an earlier release gets pending work from the entire key space"""
     return original(rows, epoch or 0)
 
 
-@_slice_mutant("leaves the lease to an earlier release", lease, "_has_unexpired_shares", _LEVEL)
+@_slice_mutant("leaves the lease to an earlier release", lease, "_has_unexpired_work_assignments", _LEVEL)
 def _(*_: Any) -> bool:
     """a steward from an earlier release, which holds no part of the key space, keeps the lease"""
     return False

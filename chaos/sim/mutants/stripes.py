@@ -20,7 +20,7 @@ _stripe_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIO
 _ZONES = "zones: a stripe survives the loss of any one zone"
 
 
-@_stripe_mutant("counts fragments", Zones, "worst_domain_loss", _ZONES)
+@_stripe_mutant("counts fragments", Zones, "worst_failure_domain_loss", _ZONES)
 def _(original: Any, self: Zones, holders: Any) -> Any:
     """the writer and the state machine accept k + 1 fragments, regardless of their zones"""
     return original(self, holders)[0], sum(bool(self.by_disk.keys() & disks) for disks in holders) - 1

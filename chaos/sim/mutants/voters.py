@@ -43,7 +43,7 @@ def _(original: Any, self: Elector) -> None:
     self._voters = dict(self.peers)
 
 
-def _forget_when_appended(original: Any, self: MembershipChanges, *arguments: Any) -> None:
+def _forget_change_when_appended(original: Any, self: MembershipChanges, *arguments: Any) -> None:
     original(self, *arguments)
     if self.has_change_in_log:
         self._take_pending_reply()
@@ -54,9 +54,9 @@ def _forget_when_appended(original: Any, self: MembershipChanges, *arguments: An
 @_voter_mutant(
     "changes members twice at once",
     core,
-    "check_change_allowed",
+    "check_membership_change_allowed",
     "Ongaro's dissertation, 4.1",
-    (MembershipChanges, "record_step_outcome", _forget_when_appended),
+    (MembershipChanges, "record_raft_step_outcome", _forget_change_when_appended),
     (RaftCore, "majority_responded_after", lambda *_: True),
 )
 def _(original: Any, membership: Membership, change: Change, progress: LeaderProgress) -> Any:

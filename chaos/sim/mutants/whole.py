@@ -31,7 +31,7 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.direct import reader
 from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
-from metaraft.mirror.effects import classify_entry
+from metaraft.mirror.effects import classify_log_entry_effect
 from metaraft.mirror.writer import MirrorWriter
 from metaraft.raft.messages import VoteResponse
 from metaraft.rows.tree import GapVerifier
@@ -102,7 +102,7 @@ def _(original: Any, self: Store, names: Any, _horizon: int) -> Any:
     return original(self, names, 1 << 62)
 
 
-@_whole_product_mutant("does not sync a pack's name", PackWriter, "_pack_for", "packs", "one-folder power-cut")
+@_whole_product_mutant("does not sync a pack's name", PackWriter, "_pack_for_chunks", "packs", "one-folder power-cut")
 def _(*arguments: Any) -> Any:
     """records are acknowledged in a new pack whose directory has not been synced"""
     return _call_without_disk_operation("sync_directory", *arguments)
@@ -160,7 +160,9 @@ def _(original: Any, self: MirrorWriter, commit: int) -> None:
     original(self, max(self._last_read_index, commit - 100))
 
 
-@_whole_product_mutant("founds a second cluster", newcomer, "reason_to_wait", "autojoin", "three-hosts emptied")
+@_whole_product_mutant(
+    "founds a second cluster", newcomer, "reason_to_delay_cluster_creation", "autojoin", "three-hosts emptied"
+)
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
     """a host that comes back empty founds a new cluster because no other host responds"""
     # In the first five seconds, the product's unmodified function runs, so that the cluster forms normally.
@@ -175,7 +177,9 @@ def _(original: Any, self: Store, name: ChunkName, seen: int) -> Any:
     return (self.packs.is_loaded and self.packs.table.find(name) is not None) or original(self, name, seen)
 
 
-@_whole_product_mutant("lists without waiting", reader, "has_applied", "direct listings", "three-hosts cold-pages")
+@_whole_product_mutant(
+    "lists without waiting", reader, "has_member_applied_index", "direct listings", "three-hosts cold-pages"
+)
 def _(*_: Any) -> bool:
     """an API process lists from the database on its host before the database has applied the read index"""
     return True
@@ -184,7 +188,7 @@ def _(*_: Any) -> bool:
 @_whole_product_mutant(
     "skips the first entry that a follower lacks",
     UnappliedKeys,
-    "keys_changed_after",
+    "keys_changed_after_index",
     "reads",
     "three-hosts slow-links",
 )
@@ -218,11 +222,11 @@ async def _(
 def _(original: Any, self: MirrorWriter, commit: int) -> Any:
     """a mirror keeps changes only in memory if a routine log entry follows them, and is still reported as current"""
     original(self, commit)
-    self._effect = classify_entry(self._pending[-1].data)
+    self._effect = classify_log_entry_effect(self._pending[-1].data)
 
 
 @_whole_product_mutant(
-    "backs up only the first scheme", metadata_rows, "chunk_schemes", "backups", "four-drives coded backup"
+    "backs up only the first scheme", metadata_rows, "schemes_with_chunk_rows", "backups", "four-drives coded backup"
 )
 def _(original: Any, *arguments: Any) -> Any:
     """a backup saves only the chunks of one storage scheme, and reports no loss"""
@@ -254,7 +258,7 @@ def _(*_: Any) -> bool:
 
 
 @_whole_product_mutant(
-    "lets a fork take part in Raft", PeerHistories, "_conflicts_with", "forks", "three-hosts forked-copy"
+    "lets a fork take part in Raft", PeerHistories, "_conflicts_with_history", "forks", "three-hosts forked-copy"
 )
 def _(*_: Any) -> bool:
     """a member exchanges votes and entries with a member of a forked copy of the cluster"""

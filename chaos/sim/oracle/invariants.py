@@ -22,13 +22,13 @@ import msgspec
 from chaos.sim.oracle.journal_model import JournalModel, ModelCheckedJournal
 from chaos.sim.oracle.model import results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
-from chaos.sim.oracle.model_queries import expected_answer, matches_model
+from chaos.sim.oracle.model_queries import answer_matches_model, expected_answer
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Membership, decode_change, is_command_batch
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Membership, decode_membership_change, is_command_batch
 from metaraft.raft.messages import Message, RequestVote, VoteResponse
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -95,7 +95,7 @@ class InvariantChecker:
     def on_journal_opened(self, slot: int, journal: ModelCheckedJournal) -> None:
         """Check that a journal that a member has just opened contains everything that was synced, and nothing that was
         never written."""
-        difference = self.journal_models[slot].reconcile_after_restart(journal)
+        difference = self.journal_models[slot].check_journal_after_restart(journal)
         if difference is not None:
             raise Violation("durability", f"S{slot}: {difference}")
         for index in range(max(journal.first_index + 1, journal.last_index - 20), journal.last_index + 1):
@@ -114,7 +114,7 @@ class InvariantChecker:
         if known != voted:
             raise Violation("election safety", f"S{slot} voted for both S{known} and S{voted} in term {message.term}")
 
-    def on_step(self, slot: int, pid: int, status: CoreStatus, journal: ModelCheckedJournal) -> None:
+    def on_ready_loop_step(self, slot: int, pid: int, status: CoreStatus, journal: ModelCheckedJournal) -> None:
         """Check a member's leadership and its new commits after a step of its Ready loop."""
         before, self._active_memberships[slot] = self._active_memberships[slot], status.membership
         is_unsynced = self.journal_models[slot].term != status.term and _is_majority({slot}, status.membership)
@@ -173,20 +173,20 @@ class InvariantChecker:
         self.committed.append(entry)
         self._committed_in.append(term)
         if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-            change = decode_change(entry.data)
+            change = decode_membership_change(entry.data)
             self.membership = self.membership.with_change(change, entry.index)
             self.counts[f"committed changes: {type(change).__name__}"] += 1
-        self._execute_on_model(entry)
+        self._execute_entry_on_model(entry)
 
     # ---- execution
 
-    def _execute_on_model(self, entry: Entry) -> None:
+    def _execute_entry_on_model(self, entry: Entry) -> None:
         """Compute the expected results of a log entry with the reference model."""
         if not is_command_batch(entry.data):
             return
         model = self._models[-1][1].copy()
         batch = _decode_batch(entry.data)
-        model.begin_entry(batch.state_time_ms, batch.reading)
+        model.begin_log_entry(batch.state_time_ms, batch.reading)
         expected: list[tuple[bytes, Result]] = []
         for raw in batch.envelopes:
             envelope = _decode_envelope(raw)
@@ -198,11 +198,11 @@ class InvariantChecker:
                         "outcomes", f"entry {entry.index} contains a command that was reported to its client as failed"
                     )
                 self._index_by_key.setdefault(envelope.key, entry.index)
-        model.end_entry()
+        model.end_log_entry()
         self._expected[entry.index] = expected
         self._models.append((entry.index, model))
 
-    def on_executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
+    def on_entries_executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
         """Check that the entries that a member has executed are the committed ones, and that their results are
         correct."""
         for entry, encoded in zip(entries, results, strict=True):
@@ -213,14 +213,14 @@ class InvariantChecker:
                 )
             found, known = list(encoded), self._results.get(entry.index)
             if known is None:
-                self._compare_with_model(slot, entry.index, found)
+                self._compare_results_with_model(slot, entry.index, found)
             elif known != found:
                 raise Violation(
                     "state machine safety",
                     f"S{slot} computed different results for entry {entry.index} than another member",
                 )
 
-    def _compare_with_model(self, slot: int, index: int, found: list[bytes]) -> None:
+    def _compare_results_with_model(self, slot: int, index: int, found: list[bytes]) -> None:
         """Compare the results from the first execution of an entry with the results of the model."""
         expected = self._expected.pop(index, [])
         for (key, mine), encoded in zip(expected, found, strict=True):
@@ -232,7 +232,7 @@ class InvariantChecker:
             self._results_by_key.setdefault(key, {}).setdefault(encoded, index)
         self._results[index] = found
 
-    def on_applied(self, slot: int, index: int, set_hash: int) -> None:
+    def on_entries_applied(self, slot: int, index: int, set_hash: int) -> None:
         """Check that a member's rows after a database commit equal the rows of every other member at the same index."""
         self.applied_index = max(self.applied_index, index)
         if self._hashes.setdefault(index, set_hash) != set_hash:
@@ -242,7 +242,7 @@ class InvariantChecker:
 
     # ---- responses to clients
 
-    def on_acknowledged(self, key: bytes, result: bytes) -> None:
+    def on_command_acknowledged(self, key: bytes, result: bytes) -> None:
         """Check that the result that a client received is a result that its command really had."""
         given = self._results_by_key.get(key, {})
         if result not in given:
@@ -251,7 +251,7 @@ class InvariantChecker:
         self.seen_index = max(self.seen_index, given[result])
         self.counts["acknowledged commands"] += 1
 
-    def on_reported_as_failed(self, key: bytes) -> None:
+    def on_command_reported_as_failed(self, key: bytes) -> None:
         """Record that a client was told that its command did not take effect, and check that it has not.
 
         The command must never take effect later either.
@@ -273,7 +273,7 @@ class InvariantChecker:
         while models[first][0] > must_see:
             first -= 1
         for index, model in models[first:]:
-            if matches_model(model, query, answer):
+            if answer_matches_model(model, query, answer):
                 self.seen_index = max(self.seen_index, index)
                 self.counts[counted_as] += 1
                 return

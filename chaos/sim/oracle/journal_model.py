@@ -49,7 +49,7 @@ class JournalModel:
         """Record a change to the journal that is not durable yet."""
         self.pending.append(_Change(kind, number, other))
 
-    def mark_synced(self) -> None:
+    def mark_changes_synced(self) -> None:
         """Mark all pending changes as durable."""
         for change in self.pending:
             self._apply_change(change)
@@ -71,7 +71,7 @@ class JournalModel:
         del self.terms[: max(0, first - self.first)]
         self.first = max(self.first, first)
 
-    def reconcile_after_restart(self, journal: Journal) -> str | None:
+    def check_journal_after_restart(self, journal: Journal) -> str | None:
         """Describe how a journal that was just opened differs from every state that it may legally have.
 
         If it matches one of these states, update the model to that state and return None.
@@ -135,7 +135,7 @@ class ModelCheckedJournal(Journal):
 
     def sync(self) -> None:
         super().sync()
-        self.twin.mark_synced()
+        self.twin.mark_changes_synced()
 
     def compact(self, below_index: int, segments_max: int | None = None) -> bool:
         more = super().compact(below_index, segments_max)

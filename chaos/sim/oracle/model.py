@@ -133,7 +133,7 @@ class Model:
 
     # ---- commands
 
-    def begin_entry(self, state_time_ms: int, reading: ClockReading | None = None) -> None:
+    def begin_log_entry(self, state_time_ms: int, reading: ClockReading | None = None) -> None:
         """Begin a log entry: advance the clocks, and expire old command results."""
         step_ms = max(0, state_time_ms - self.time_ms)
         self.time_ms += step_ms
@@ -147,7 +147,7 @@ class Model:
                 del self.results_by_key[key]
         self._new, self._until_ms = [], 0
 
-    def end_entry(self) -> None:
+    def end_log_entry(self) -> None:
         """Finish a log entry, and schedule the expiry of the results of its commands."""
         if self._new:
             self._entries += 1
@@ -240,20 +240,20 @@ class Model:
         before = self.objects.get((bucket, key))
         self.objects[bucket, key] = version
         if before is not None:
-            self._retire_version(bucket, key, before)
+            self._handle_superseded_version(bucket, key, before)
         self.trash += unlisted
         return ObjectDone(version.revision, version.created_ms, version.etag, before is not None, size=version.size)
 
-    def _retire_version(self, _bucket: str, _key: str, version: Version, /) -> None:
-        self.trash += self._references_of(version)
+    def _handle_superseded_version(self, _bucket: str, _key: str, version: Version, /) -> None:
+        self.trash += self._chunk_references_of_version(version)
 
-    def _references_of(self, version: Version) -> tuple[bytes, ...]:
+    def _chunk_references_of_version(self, version: Version) -> tuple[bytes, ...]:
         """Return the chunk references of a replaced or deleted version, in the order in which they are dropped."""
         match version.body:
             case Parts(parts):
                 return tuple(ref.chunk_id for part in parts for ref in part.chunks)
             case AssembledBody(upload_id):
-                return chunk_ids_of(self.completed.pop(upload_id).parts)
+                return chunk_ids_of_parts(self.completed.pop(upload_id).parts)
             case _:
                 return ()
 
@@ -294,7 +294,7 @@ class Model:
         before = self.objects.pop((command.bucket, command.key), None)
         if before is None:
             return ObjectDone(self.revision, self.date_ms, "", existed=False)
-        self._retire_version(command.bucket, command.key, before)
+        self._handle_superseded_version(command.bucket, command.key, before)
         return ObjectDone(self._next_revision(), self.date_ms, "", existed=True)
 
     def delete_objects(self, command: DeleteObjects) -> Result:
@@ -372,7 +372,7 @@ class Model:
         )
         del self.uploads[command.upload_id]
         unlisted = (begun.parts[number] for number in sorted(begun.parts) if number not in command.parts)
-        done = self._replace_object(command.bucket, command.key, version, chunk_ids_of(unlisted))
+        done = self._replace_object(command.bucket, command.key, version, chunk_ids_of_parts(unlisted))
         parts = tuple(begun.parts[number] for number in command.parts)
         self.completed[command.upload_id] = _CompletedUpload(command.etag, done, parts)
         return done
@@ -386,10 +386,10 @@ class Model:
 
     def _discard_upload(self, upload_id: bytes) -> int:
         begun = self.uploads.pop(upload_id)
-        self.trash += chunk_ids_of(begun.parts[number] for number in sorted(begun.parts))
+        self.trash += chunk_ids_of_parts(begun.parts[number] for number in sorted(begun.parts))
         return self._next_revision()
 
-    def dereference(self, command: ReleaseChunkReferences) -> Result:
+    def release_chunk_references(self, command: ReleaseChunkReferences) -> Result:
         """Drop the chunk references of deleted and overwritten objects, which are queued in the trash, oldest first."""
         if not self.trash:
             return ReferencesReleased(0, more=False)
@@ -423,7 +423,7 @@ class Model:
         return GarbageMarked(self.horizon, tuple(garbage), cursor)
 
 
-def chunk_ids_of(parts: Iterable[PartWithChunks]) -> tuple[bytes, ...]:
+def chunk_ids_of_parts(parts: Iterable[PartWithChunks]) -> tuple[bytes, ...]:
     """Return the chunk ids of the parts, in order."""
     return tuple(name for _, names in parts for name in names)
 
@@ -440,6 +440,6 @@ _COMMANDS: dict[type[Any], Callable[[Model, Any], Result]] = {
     PutPart: Model.put_part,
     CompleteUpload: Model.complete_upload,
     AbortUpload: Model.abort_upload,
-    ReleaseChunkReferences: Model.dereference,
+    ReleaseChunkReferences: Model.release_chunk_references,
     MarkGarbage: Model.mark_garbage,
 }

@@ -50,7 +50,7 @@ class SnapshotModel(Model):
                 return self._transact(command)
             case CheckObject() | RenameObject() | AddSnapshot() | RemoveSnapshot() | MaintainSnapshots():
                 return (
-                    self._apply_in_bucket(command)
+                    self._apply_bucket_command(command)
                     if command.bucket in self.buckets
                     else refusal_with_code("NoSuchBucket")
                 )
@@ -59,7 +59,7 @@ class SnapshotModel(Model):
             case _:
                 return super().apply(command)
 
-    def _apply_in_bucket(
+    def _apply_bucket_command(
         self, command: CheckObject | RenameObject | AddSnapshot | RemoveSnapshot | MaintainSnapshots
     ) -> Result:
         match command:
@@ -107,7 +107,7 @@ class SnapshotModel(Model):
             return refusal_with_code("PreconditionFailed")
         if command.key == command.source_key:
             return self._check_object(CheckObject(bucket, command.key))
-        for name in super()._references_of(source) if isinstance(source.body, Parts) else ():
+        for name in super()._chunk_references_of_version(source) if isinstance(source.body, Parts) else ():
             self.chunks[name] = replace(self.chunks[name], count=self.chunks[name].count + 1)
         done = self._replace_object(
             bucket, command.key, replace(source, revision=self._next_revision(), created_ms=self.date_ms)
@@ -142,26 +142,26 @@ class SnapshotModel(Model):
         newest = max((one.snapshot.revision for one in self._snapshots_by_label(bucket).values()), default=0)
         self.buckets[bucket] = replace(self.buckets[bucket], snapshot=newest)
 
-    def _is_in_a_snapshot(self, kept: _PreservedVersion) -> bool:
+    def _is_version_in_any_snapshot(self, kept: _PreservedVersion) -> bool:
         return any(one.bucket == kept.bucket and one.objects.get(kept.key) is kept.version for one in self.snapshots)
 
-    def _retire_version(self, bucket: str, key: str, version: Version, /) -> None:
-        if self._is_in_a_snapshot(kept := _PreservedVersion(bucket, key, version)):
+    def _handle_superseded_version(self, bucket: str, key: str, version: Version, /) -> None:
+        if self._is_version_in_any_snapshot(kept := _PreservedVersion(bucket, key, version)):
             self._preserved_versions += (kept,)
         else:
-            super()._retire_version(bucket, key, version)
+            super()._handle_superseded_version(bucket, key, version)
 
     def _release_unneeded_versions(self, bucket: str) -> None:
         for kept in self._preserved_versions:
-            if kept.bucket == bucket and not self._is_in_a_snapshot(kept):
+            if kept.bucket == bucket and not self._is_version_in_any_snapshot(kept):
                 self._preserved_versions = tuple(one for one in self._preserved_versions if one is not kept)
-                self.trash += self._references_of(kept.version)
+                self.trash += self._chunk_references_of_version(kept.version)
                 self._next_revision()
 
-    def _references_of(self, version: Version) -> tuple[bytes, ...]:
+    def _chunk_references_of_version(self, version: Version) -> tuple[bytes, ...]:
         """Return the chunk references to drop for a version. The parts of a multipart upload are kept while another
         version uses them."""
         others = (*self.objects.values(), *(kept.version for kept in self._preserved_versions))
         if isinstance(version.body, AssembledBody) and any(other.body == version.body for other in others):
             return ()
-        return super()._references_of(version)
+        return super()._chunk_references_of_version(version)

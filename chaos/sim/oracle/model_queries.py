@@ -5,9 +5,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, chunk_ids_of, refusal_with_code, results_equal
+from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, chunk_ids_of_parts, refusal_with_code, results_equal
 from chaos.sim.oracle.model_bucket_snapshots import SnapshotModel
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.model import AssembledBody, Bucket, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
 from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
@@ -17,7 +17,7 @@ from metaraft.protocol.queries.uploads import ListParts, PartsListed
 from metaraft.rows.schema import LEVEL
 
 
-def matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
+def answer_matches_model(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
     """Return whether the model gives this answer to the query.
 
     The `ended` field of a snapshot's version, which records when the version was overwritten or deleted, is ignored
@@ -39,7 +39,10 @@ def _resolve_bucket_and_objects(model: SnapshotModel, name: str) -> tuple[Bucket
     if name in model.buckets:
         return model.buckets[name], {key: version for (bucket, key), version in model.objects.items() if bucket == name}
     for taken in model.snapshots:
-        if alias_of(bucket := model.buckets[taken.bucket], Point(revision=taken.snapshot.revision)) == name:
+        if (
+            bucket_alias_for_past_state(bucket := model.buckets[taken.bucket], Point(revision=taken.snapshot.revision))
+            == name
+        ):
             return bucket, taken.objects
     return None, {}
 
@@ -73,13 +76,13 @@ def _get_object(model: SnapshotModel, query: GetObject) -> QueryResult:
         case AssembledBody(upload_id):
             completed = model.completed[upload_id].parts
             parts = tuple(UploadedPart(head, _chunk_references(chunks)) for head, chunks in completed)
-            names = chunk_ids_of(completed)
+            names = chunk_ids_of_parts(completed)
     key = query.key if isinstance(version.body, Parts | AssembledBody) else ""
     holders = {name: model.chunks[name].holders for name in names}
     return ObjectFound(bucket, version, holders, parts, key=key, alias=query.bucket * (query.bucket != bucket.name))
 
 
-def _get_holders(model: SnapshotModel, query: GetHolders) -> QueryResult:
+def _get_chunk_locations(model: SnapshotModel, query: GetHolders) -> QueryResult:
     return HoldersFound({name: model.chunks[name] for name in query.chunk_ids if name in model.chunks})
 
 
@@ -147,7 +150,7 @@ _QUERIES: dict[type[Any], Callable[[SnapshotModel, Any], QueryResult]] = {
     GetBucket: _get_bucket,
     ListBuckets: _list_buckets,
     GetObject: _get_object,
-    GetHolders: _get_holders,
+    GetHolders: _get_chunk_locations,
     GetSpace: _get_space,
     ListParts: _list_parts,
     ListObjects: _list_objects,

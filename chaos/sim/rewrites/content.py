@@ -14,7 +14,7 @@ from api.core.data.coding.fragments import Fragment
 from api.core.data.pending_chunks import PendingChunks
 from api.core.data.writer import Writer
 from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret
-from api.core.kms.object_keys import NewKey
+from api.core.kms.object_keys import NewObjectKey
 from api.steward.rewrites.content import WaitForRateLimit
 from chaos.sim.chunks.world import World
 from cluster.errors import Unavailable
@@ -38,7 +38,7 @@ class SimulatedContent:
         self._ciphertexts = ciphertexts
 
     @asynccontextmanager
-    async def store_pending(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
+    async def store_pending_chunks(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
         """Store chunks, and yield them as pending. Some writers stall first, until their acknowledgements have
         expired."""
         async with self._writer.open_pending_chunks(scheme, 1) as pending:
@@ -48,24 +48,26 @@ class SimulatedContent:
                 upload = pending.start_upload(named)
                 buffer.release()
                 await upload.wait_stored()
-            if self._world.fault_chance(0.01):
+            if self._world.should_inject_fault(0.01):
                 await self._world.clock.sleep(2 * self._world.config.timings.horizon_s * self._world.random.random())
             yield pending
 
-    async def new_object_key(self, _bucket: Bucket, _key: str, drafted: Encryption | None, /) -> tuple[NewKey, bool]:
+    async def new_object_key(
+        self, _bucket: Bucket, _key: str, drafted: Encryption | None, /
+    ) -> tuple[NewObjectKey, bool]:
         """Return an object's encryption key, and whether it is the key that an unfinished earlier rewrite (the draft)
         already uses.
 
         The simulated key service is sometimes unavailable, and sometimes cannot unwrap the draft's key.
         """
         await self._world.clock.sleep(self._world.random_message_delay())
-        if self._world.fault_chance(0.01):
+        if self._world.should_inject_fault(0.01):
             raise Unavailable("VaultUnavailable", "the key service does not respond")
-        kept = None if drafted is None or self._world.fault_chance(0.5) else drafted.key.sealed
+        kept = None if drafted is None or self._world.should_inject_fault(0.5) else drafted.key.sealed
         secret = kept or self._world.random.randbytes(32)
-        return NewKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
+        return NewObjectKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
 
-    async def open_key(self, _bucket: Bucket, _key: str, version: Version, /) -> ObjectKey:
+    async def unwrap_object_key(self, _bucket: Bucket, _key: str, version: Version, /) -> ObjectKey:
         """Return the object's encryption key, which the simulator stores unwrapped in the version's metadata."""
         assert version.encryption is not None
         return ObjectKey(version.encryption.key.sealed)
@@ -95,16 +97,16 @@ class SimulatedContent:
             original, _ = self._ciphertexts.get(ref.chunk_id, (ref.chunk_id, b""))
             self._ciphertexts[chunks[-1].chunk_id] = original, b"" if key is None else secret
         if key is not None:
-            seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
-        async with self.store_pending(chunks, scheme) as pending:
+            seal = key.encrypt_part_secret(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
+        async with self.store_pending_chunks(chunks, scheme) as pending:
             yield Part(source.size, source.md5, tuple(chunks), scheme, seal=seal, compressed=compressed), pending
 
     @asynccontextmanager
-    async def store_under_scheme(
+    async def store_chunk_under_scheme(
         self, _bucket: Bucket, _source: Scheme, chunk: ChunkRef, scheme: Scheme, /
     ) -> AsyncIterator[PendingChunks]:
         """Store a chunk with another replication or erasure coding scheme."""
-        async with self.store_pending((chunk,), scheme) as pending:
+        async with self.store_pending_chunks((chunk,), scheme) as pending:
             yield pending
 
     async def probe(self, _bucket: Bucket, _scheme: Scheme, _chunk: ChunkRef, /) -> None:
@@ -114,7 +116,7 @@ class SimulatedContent:
         await self._world.clock.sleep(self._world.random_message_delay())
 
 
-def file_ids_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
+def file_ids_of_chunk(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
     """Return the ids of a chunk's fragments, or the chunk's own id if it is replicated."""
     if not isinstance(scheme, ErasureCoded):
         return [chunk.chunk_id]
@@ -122,9 +124,9 @@ def file_ids_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
 
 
 def _frames_compressed_to_half(size: int) -> Frames:
-    return Frames.from_lengths(size, (min(FRAME_BYTES, size - at) // 2 for at in range(0, size, FRAME_BYTES)))
+    return Frames.from_frame_lengths(size, (min(FRAME_BYTES, size - at) // 2 for at in range(0, size, FRAME_BYTES)))
 
 
 def _dummy_fragments(chunk: ChunkRef, scheme: Scheme) -> list[Fragment]:
-    ids = file_ids_of(chunk, scheme) if isinstance(scheme, ErasureCoded) else []
+    ids = file_ids_of_chunk(chunk, scheme) if isinstance(scheme, ErasureCoded) else []
     return [Fragment(fragment_id, b"", memoryview(b""), b"tail") for fragment_id in ids]

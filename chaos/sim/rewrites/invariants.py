@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from api.core.encryption.cipher import ObjectKey
-from api.core.encryption.decryption import inline_content
+from api.core.encryption.decryption import inline_body_plaintext
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.metadata import SimulatedMetadata
 from chaos.sim.chunks.world import World
@@ -24,16 +24,16 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 from metaraft.protocol.model import AssembledBody, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, Result
-from metaraft.protocol.rewrites import part_sizes, storage_goal
+from metaraft.protocol.rewrites import part_sizes, target_storage_format
 from metaraft.protocol.zones import Zones
 from metaraft.rows.lookups import (
     all_disks,
-    chunk_schemes,
     decode_bucket,
     decode_chunk,
     decode_version,
     find_part,
     rows_with_prefix,
+    schemes_with_chunk_rows,
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -66,24 +66,30 @@ class RewriteCheckingMetadata(SimulatedMetadata):
             return super().apply(command, envelope)
         others, before = [*self._rows_of_kinds(*_UNTOUCHED_ROW_KINDS)], dict(self._rows_of_kinds(*_VERSION_ROW_KINDS))
         ending = version_key(b"", command.revision)
-        meant = {key: self._logical_version(decode_version(row)) for key, row in before.items() if key.endswith(ending)}
+        meant = {
+            key: self._version_data_to_preserve(decode_version(row))
+            for key, row in before.items()
+            if key.endswith(ending)
+        }
         result = super().apply(command, envelope)
         outcome = f"refused with {result.code}" if isinstance(result, Failed) else "applied"
         self._world.counts[f"{type(command).__name__} {outcome}"] += 1
         if others != [*self._rows_of_kinds(*_UNTOUCHED_ROW_KINDS)]:
             self._world.fail("unchanged", f"the rewrite command {command} changed a usage count, a quota or a feed")
         for key, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
-            if row != before[key] and (meaning := self._logical_version(decode_version(row))) != meant.get(key):
+            if row != before[key] and (meaning := self._version_data_to_preserve(decode_version(row))) != meant.get(
+                key
+            ):
                 self._world.fail(
                     "unchanged",
                     f"a rewrite changed the metadata or content of a version from {meant.get(key)} to {meaning}",
                 )
         return result
 
-    def on_deleted(self, disk: Disk, file_id: bytes) -> None:
+    def on_file_deleted(self, disk: Disk, file_id: bytes) -> None:
         """Check that a file that a daemon has just deleted is not referenced on that disk."""
         self._world.counts["deleted files"] += 1
-        for scheme in chunk_schemes(self.rows, 1):
+        for scheme in schemes_with_chunk_rows(self.rows, 1):
             row = self.rows.get(chunk_key(1, scheme, file_id))
             if row is not None and (chunk := decode_chunk(row)).count and disk.disk_id in chunk.holders:
                 self._world.fail(
@@ -92,7 +98,7 @@ class RewriteCheckingMetadata(SimulatedMetadata):
                     f"{chunk}",
                 )
 
-    def unsettled_reason(self) -> str | None:
+    def why_not_in_final_state(self) -> str | None:
         """Describe a difference from the expected final state, or return None if the cluster has settled."""
         for key, _ in self._rows_of_kinds(*_UNFINISHED_ROW_KINDS):
             return f"the metadata still has {Kind(key[0]).name} rows"
@@ -100,7 +106,7 @@ class RewriteCheckingMetadata(SimulatedMetadata):
         for key, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
             version, bucket = decode_version(row), self.rows.get(kind_prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
             assert bucket is not None, "the bucket must exist, because the workload never deletes buckets"
-            goal, parts = storage_goal(decode_bucket(bucket), version), self._parts(version)
+            goal, parts = target_storage_format(decode_bucket(bucket), version), self._parts(version)
             if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
                 return f"the version with revision {version.revision} has not been rewritten to {goal}"
             if isinstance(version.body, AssembledBody):
@@ -121,9 +127,9 @@ class RewriteCheckingMetadata(SimulatedMetadata):
         if (wrong := find_wrong_counters(self.rows)) != WrongCounters():
             self._world.fail("reference counts", str(wrong))
         for _, row in self._rows_of_kinds(*_VERSION_ROW_KINDS):
-            self._logical_version(decode_version(row))
+            self._version_data_to_preserve(decode_version(row))
 
-    def _logical_version(self, version: Version) -> tuple[Version, object]:
+    def _version_data_to_preserve(self, version: Version) -> tuple[Version, object]:
         """Return what a rewrite must preserve: the version without its body and encryption, and its decrypted
         content."""
         try:
@@ -138,10 +144,10 @@ class RewriteCheckingMetadata(SimulatedMetadata):
         if key is not None:
             key.verify_part_list(version)
         if isinstance(version.body, Inline):
-            return inline_content(version, version.body, key)
+            return inline_body_plaintext(version, version.body, key)
         content = []
         for (number, size), part in zip(part_sizes(version.body), self._parts(version), strict=True):
-            secret = b"" if key is None else key.open_part(number, size, part.chunks, part.seal).key.secret
+            secret = b"" if key is None else key.decrypt_part_secret(number, size, part.chunks, part.seal).key.secret
             origins = (self._ciphertexts.get(ref.chunk_id, (ref.chunk_id, b"")) for ref in part.chunks)
             ids = [plain if used == secret else b"" for plain, used in origins]
             content.append((number, size, part.md5, ids))

@@ -30,10 +30,10 @@ class ReplayingClient(MetadataClient):
         itself."""
         if isinstance(command, StagePart | Rewrite):
             world, lost = self._world, self._lost[command.revision]
-            if lost and world.fault_chance(0.4):
+            if lost and world.should_inject_fault(0.4):
                 with suppress(TrilithError):
                     await super().commit(replace(world.random.choice(lost), epoch=0), deadline=deadline)
-            if world.fault_chance(0.15):
+            if world.should_inject_fault(0.15):
                 lost.append(command)
                 raise OutcomeUnknown("OutcomeUnknown", "the command may have been applied")
         return await super().commit(command, deadline=deadline, **more)

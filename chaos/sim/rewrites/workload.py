@@ -86,13 +86,13 @@ class Workload:
     def client_operations(self) -> list[ClientOperation]:
         """Return the operations from which a client picks at random. Repeated entries are picked more often."""
         return [
-            *(self._put, self._put, self._put_inline, self._multipart_upload, self._multipart_upload),
-            *(self._copy, self._copy, self._set_tags, self._transition, self._delete, self._delete),
+            *(self._put, self._put, self._put_inline_object, self._multipart_upload, self._multipart_upload),
+            *(self._copy, self._copy, self._set_tags, self._transition_storage_class, self._delete, self._delete),
         ]
 
     def operator_tasks(self) -> list[Callable[[], Awaitable[None]]]:
         """Return the operator tasks that run alongside the clients."""
-        return [self._run_operator, self._run_class_operator]
+        return [self._run_operator, self._run_storage_class_operator]
 
     async def finish(self) -> None:
         """Give all disks to the STANDARD class if it has too few for a bucket's erasure coding, because files that do
@@ -130,7 +130,7 @@ class Workload:
                     await self._meta.commit(SetBucketEncryption(name, BucketEncryption("s3")))
                     await self._meta.commit(EncryptExisting(name))
 
-    async def _run_class_operator(self) -> None:
+    async def _run_storage_class_operator(self) -> None:
         """Add a storage class, change its disks or try to remove it at random intervals, until cancelled."""
         while True:
             name, scheme = self._random.choice([*CLASSES.items()])
@@ -158,11 +158,11 @@ class Workload:
 
     async def _put(self, name: str, key: str) -> None:
         bucket_id, part = await self._random_part(name, storage_class := self._random_storage_class())
-        async with self._content.store_pending(part.chunks, part.scheme) as pending:
+        async with self._content.store_pending_chunks(part.chunks, part.scheme) as pending:
             command = PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", Parts((part,)))
             await self._meta.commit(replace(command, chunks=pending.prepare_commit(), storage_class=storage_class))
 
-    async def _put_inline(self, name: str, key: str) -> None:
+    async def _put_inline_object(self, name: str, key: str) -> None:
         bucket_id, data = (await self._meta.read(GetBucket(name))).bucket.bucket_id, self._random.randbytes(20)
         await self._meta.commit(PutObject(name, bucket_id, key, len(data), data.hex(), "", Inline(data)))
 
@@ -175,7 +175,7 @@ class Workload:
         numbers = sorted(self._random.sample(range(1, 6), self._random.randint(1, 3)))
         for number in numbers:
             bucket_id, part = await self._random_part(name, command.storage_class)
-            async with self._content.store_pending(part.chunks, part.scheme) as pending:
+            async with self._content.store_pending_chunks(part.chunks, part.scheme) as pending:
                 await self._meta.commit(
                     PutPart(name, bucket_id, key, upload_id, number, "", part, pending.prepare_commit())
                 )
@@ -192,7 +192,7 @@ class Workload:
         command = CopyObject(source_bucket, source_key, name, key, source_revision=version.revision)
         return replace(command, encryption=version.encryption, storage_class=self._random_storage_class())
 
-    async def _transition(self, name: str, key: str) -> None:
+    async def _transition_storage_class(self, name: str, key: str) -> None:
         """Transition a version to a random storage class, as a lifecycle rule does."""
         found = await self._meta.read(GetObject(name, key))
         await self._world.clock.sleep(self._random.random())

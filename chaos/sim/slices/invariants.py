@@ -60,8 +60,8 @@ class SliceCheckingMetadata(SimulatedMetadata):
                 self._check_fencing(epoch)
         return result
 
-    def answer(self, query: AnyQuery) -> QueryResult:
-        found = super().answer(query)
+    def answer_query(self, query: AnyQuery) -> QueryResult:
+        found = super().answer_query(query)
         if isinstance(query, ListBacklog) and isinstance(found, BacklogFound) and found.waiting:
             self._check_steward_has_slices(query.epoch or 0)
         return found

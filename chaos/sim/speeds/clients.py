@@ -20,7 +20,7 @@ from chaos.sim.chunks.daemon import Daemon
 from chaos.sim.chunks.metadata import MetadataClient, SimulatedMetadata
 from chaos.sim.chunks.world import Process, World
 from chaos.sim.speeds.contents import PaddedRows
-from chaos.sim.speeds.hardware import HASH_S_PER_BYTE, MESSAGE_S, TLS_S_PER_BYTE, Drive, Host, Members
+from chaos.sim.speeds.hardware import HASH_S_PER_BYTE, MESSAGE_S, TLS_S_PER_BYTE, Drive, Host, MemberCpuCores
 from chunkd.protocol.budget_timeout import BEGIN_SHARE, partial_deadline
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
@@ -53,7 +53,7 @@ class SharedHardware:
     rows: PaddedRows
     on_added: Callable[[bytes], None]
     sizes: dict[bytes, int] = field(default_factory=dict)
-    members: Members = field(default_factory=Members)
+    members: MemberCpuCores = field(default_factory=MemberCpuCores)
 
 
 class TimedMetadataClient(MetadataClient):
@@ -80,12 +80,12 @@ class TimedMetadataClient(MetadataClient):
         chunks = answer.chunks if isinstance(answer, ChunksFound) else ()
         scanned, site.rows.scanned = site.rows.scanned, 0
         member = next(self._next_member) if isinstance(query, ListChunks) and query.may_lag else site.members.leader
-        await member.use(CALL_S + ROW_S * scanned + FILE_S * sum(len(chunk.files) for chunk in chunks))
-        self._host.steward.enqueue(len(chunks) * (PLAN_S + PLAN_S_PER_DISK * len(site.drives)))
+        await member.occupy_for_seconds(CALL_S + ROW_S * scanned + FILE_S * sum(len(chunk.files) for chunk in chunks))
+        self._host.steward.enqueue_work(len(chunks) * (PLAN_S + PLAN_S_PER_DISK * len(site.drives)))
         return answer
 
-    def _arrival_time(self) -> float:
-        return self._host.steward.enqueue(CALL_S) + 2 * MESSAGE_S
+    def _message_arrival_time(self) -> float:
+        return self._host.steward.enqueue_work(CALL_S) + 2 * MESSAGE_S
 
 
 class TimedChunkClient(SimulatedClient):
@@ -107,7 +107,7 @@ class TimedChunkClient(SimulatedClient):
         size = self._sizes[chunk_id]
         if not self.on_this_host:
             await self._host.ceiling.wait("out", size, partial_deadline(deadline, BEGIN_SHARE))
-        await self._host.steward.use(CALL_S + self._socket_s_per_byte * size)
+        await self._host.steward.occupy_for_seconds(CALL_S + self._socket_s_per_byte * size)
         await self._drive.put(size, self._host, deadline)
         self._daemon.copy(chunk_id, seen, self.disk_id)
 
@@ -121,9 +121,11 @@ class TimedChunkClient(SimulatedClient):
         size = self._sizes[chunk_id]
         if not self.on_this_host:
             await self._host.ceiling.wait("in", size, partial_deadline(deadline, BEGIN_SHARE))
-        await self._deliver(lambda: self._daemon.read(chunk_id), deadline)
+        await self._deliver_message(lambda: self._daemon.read(chunk_id), deadline)
         await self._drive.get([size], self._host, deadline)
-        await self._host.steward.use((self._socket_s_per_byte + HASH_S_PER_BYTE + DECODE_S_PER_BYTE) * size)
+        await self._host.steward.occupy_for_seconds(
+            (self._socket_s_per_byte + HASH_S_PER_BYTE + DECODE_S_PER_BYTE) * size
+        )
         yield single_piece_stream(bytes(length))
 
     async def copy_from(self, chunk_id: bytes, source: ChunkClient, seen: int, *, deadline: float, **_: Any) -> None:
@@ -133,14 +135,14 @@ class TimedChunkClient(SimulatedClient):
         self, ids: Sequence[bytes], source: ChunkClient, seen: int, deadline: float
     ) -> Sequence[TrilithError | None]:
         assert isinstance(source, TimedChunkClient)
-        await source._deliver(lambda: [*map(source._daemon.read, ids)], deadline)
+        await source._deliver_message(lambda: [*map(source._daemon.read, ids)], deadline)
         await self._drive.copy([self._sizes[chunk_id] for chunk_id in ids], source._drive, deadline)
         for chunk_id in ids:
             self._daemon.copy(chunk_id, seen, self.disk_id)
         return [None] * len(ids)
 
-    def _arrival_time(self) -> float:
-        return self._host.steward.enqueue(CALL_S) + 2 * MESSAGE_S
+    def _message_arrival_time(self) -> float:
+        return self._host.steward.enqueue_work(CALL_S) + 2 * MESSAGE_S
 
 
 @contextmanager

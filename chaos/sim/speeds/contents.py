@@ -53,7 +53,9 @@ In this mix and in `REPLICATED_MIX`, `DISK_FILES` files take 14 TB.
 DISK_FILES = 17_000_000
 
 
-def pick_spread_disks[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None) -> list[T]:
+def pick_disks_across_hosts[T](
+    random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None
+) -> list[T]:
     """Pick `count` random disks, spread over as many hosts as possible. `first`, if given, is included, and must be on
     the first host."""
     order = random.sample(hosts, min(count, len(hosts)))
@@ -75,17 +77,17 @@ class PaddedRows(ChangeTrackingRows):
         self.scanned = 0
         self._padding: dict[bytes, tuple[int, bytes]] = {}
 
-    def pad(self, scheme: Scheme, count: int, chunk: Chunk) -> None:
+    def add_generated_chunk_rows(self, scheme: Scheme, count: int, chunk: Chunk) -> None:
         """Make scans yield `count` copies of a chunk row, under evenly spaced chunk ids."""
         prefix = chunk_key(DEFAULT_SPACE, scheme_bytes(scheme), b"")
         self._padding[prefix] = 256**CHUNK_ID_BYTES // count, encode_row(chunk)
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        for row in heapq.merge(super().scan(start, stop), self._scan_padding(start, stop)):
+        for row in heapq.merge(super().scan(start, stop), self._scan_generated_rows(start, stop)):
             self.scanned += 1
             yield row
 
-    def _scan_padding(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def _scan_generated_rows(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
         for prefix, (step, row) in sorted(self._padding.items()):
             if start[: len(prefix)] > prefix:
                 continue
@@ -119,7 +121,7 @@ def fill_cluster(
 
     for sort in mix:
         for _ in range(round(sort.share * files)):
-            holders = pick_spread_disks(random, hosts, sort.scheme.disks, hosts[0][0])
+            holders = pick_disks_across_hosts(random, hosts, sort.scheme.disks, hosts[0][0])
             if isinstance(sort.scheme, ErasureCoded):
                 name = random.randbytes(CHUNK_ID_BYTES)
                 stripe = Stripe(sort.size, 1, tuple(store(sort, [daemon], name) for daemon in holders))
@@ -129,7 +131,9 @@ def fill_cluster(
     for scheme, sort in {sort.scheme: sort for sort in mix}.items():
         copies, stripe_id = (1, bytes(CHUNK_ID_BYTES)) if isinstance(scheme, ErasureCoded) else (scheme.disks, b"")
         others = sum(one.share for one in mix if one.scheme == scheme) * files * (sum(map(len, hosts)) - scheme.disks)
-        rows.pad(scheme, round(others / copies), _chunk_row(sort, [host[-1] for host in hosts[:copies]], stripe_id))
+        rows.add_generated_chunk_rows(
+            scheme, round(others / copies), _chunk_row(sort, [host[-1] for host in hosts[:copies]], stripe_id)
+        )
     return sizes
 
 

@@ -27,13 +27,13 @@ HASH_S_PER_BYTE = 0.55e-9
 """The CPU time to hash one byte. This value and `TLS_S_PER_BYTE` are measured."""
 
 
-def read_s(size: int) -> float:
+def chunk_read_time_s(size: int) -> float:
     """Return the time to read a chunk. A record in a pack takes one seek; a separate file takes a second seek for its
     inode."""
     return SEEK_S * (1 if size <= PACKED_BYTES_MAX else 2) + size / DISK_BYTES_PER_S
 
 
-def write_s(sizes: Sequence[int]) -> float:
+def chunk_write_time_s(sizes: Sequence[int]) -> float:
     """Return the time to write and sync chunks of these sizes.
 
     A sync takes two seeks, for the data and the file system's journal. All pack records share one sync, and each
@@ -43,7 +43,7 @@ def write_s(sizes: Sequence[int]) -> float:
     return 2 * SEEK_S * (2 * files + (files < len(sizes))) + sum(sizes) / DISK_BYTES_PER_S
 
 
-def delete_s(size: int) -> float:
+def chunk_delete_time_s(size: int) -> float:
     """Return the time to delete a chunk. A separate file takes two seeks. For a pack record, compaction reads and
     writes as many bytes as the record has."""
     return 2 * SEEK_S if size > PACKED_BYTES_MAX else 2 * size / DISK_BYTES_PER_S
@@ -57,7 +57,7 @@ class Device:
         self.wait_s_max = 0.0
         self._free_at = 0.0
 
-    def enqueue(self, seconds: float) -> float:
+    def enqueue_work(self, seconds: float) -> float:
         """Queue work that takes `seconds`, and return the time at which it will finish."""
         now = trio.current_time()
         self.busy_s += seconds
@@ -65,11 +65,11 @@ class Device:
         self._free_at = max(self._free_at, now) + seconds
         return self._free_at
 
-    async def use(self, seconds: float) -> None:
-        await trio.sleep_until(self.enqueue(seconds))
+    async def occupy_for_seconds(self, seconds: float) -> None:
+        await trio.sleep_until(self.enqueue_work(seconds))
 
 
-class Members:
+class MemberCpuCores:
     """The simulated CPU cores of the three metadata members."""
 
     def __init__(self) -> None:
@@ -79,7 +79,7 @@ class Members:
     def apply(self, seconds: float) -> float:
         """Queue a command on all members, and return the time at which the leader and one follower have processed
         it."""
-        leader, *followers = (core.enqueue(seconds) for core in self.cores)
+        leader, *followers = (core.enqueue_work(seconds) for core in self.cores)
         return max(leader, min(followers)) + RAFT_S
 
 
@@ -94,7 +94,9 @@ class Host:
     async def send(self, size: int, to: "Host") -> None:
         if to is not self:
             seconds = size / self._link_bytes_per_s
-            await trio.sleep_until(max(self.outbound.enqueue(seconds), to.inbound.enqueue(seconds)) + MESSAGE_S)
+            await trio.sleep_until(
+                max(self.outbound.enqueue_work(seconds), to.inbound.enqueue_work(seconds)) + MESSAGE_S
+            )
 
 
 class Drive:
@@ -114,15 +116,15 @@ class Drive:
 
     async def serve_client(self, seconds: float) -> None:
         with self.budget.client_waiting():
-            await self.disk.use(seconds)
+            await self.disk.occupy_for_seconds(seconds)
 
     async def get(self, sizes: Sequence[int], reader: Host, deadline: float) -> None:
         async with self.budget.admit_transfer("out", deadline) as until:
             for some in batched(sizes, READS_PER_TURN, strict=False):
-                await self.run_background_calls([read_s(size) for size in some], until)
+                await self.run_background_calls([chunk_read_time_s(size) for size in some], until)
             if reader is not self.host:
                 await self.host.ceiling.wait("out", sum(sizes), until)
-                await self._core.use(TLS_S_PER_BYTE * sum(sizes))
+                await self._core.occupy_for_seconds(TLS_S_PER_BYTE * sum(sizes))
             await self.host.send(sum(sizes), reader)
 
     async def put(self, size: int, writer: Host, deadline: float) -> None:
@@ -140,13 +142,13 @@ class Drive:
             await self._hash_and_write(sizes, until)
 
     async def _hash_and_write(self, sizes: Sequence[int], until: float) -> None:
-        await self._core.use((TLS_S_PER_BYTE + HASH_S_PER_BYTE) * sum(sizes))
-        await self.run_background_calls([write_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
+        await self._core.occupy_for_seconds((TLS_S_PER_BYTE + HASH_S_PER_BYTE) * sum(sizes))
+        await self.run_background_calls([chunk_write_time_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
 
     async def run_background_calls(self, calls_s: Sequence[float], until: float = math.inf) -> None:
         """Wait for the budget to allow background work, and then run disk operations that take the times in
         `calls_s`."""
         async with self.budget.reserve_time_slice(until):
             for seconds in calls_s:
-                await self.disk.use(seconds)
+                await self.disk.occupy_for_seconds(seconds)
                 self.background_s += seconds

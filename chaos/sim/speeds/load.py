@@ -7,8 +7,15 @@ from random import Random
 
 import trio
 
-from chaos.sim.speeds.contents import DISK_FILES, ChunkClass, pick_spread_disks
-from chaos.sim.speeds.hardware import Drive, Host, Members, delete_s, read_s, write_s
+from chaos.sim.speeds.contents import DISK_FILES, ChunkClass, pick_disks_across_hosts
+from chaos.sim.speeds.hardware import (
+    Drive,
+    Host,
+    MemberCpuCores,
+    chunk_delete_time_s,
+    chunk_read_time_s,
+    chunk_write_time_s,
+)
 from metaraft.protocol.model import ErasureCoded
 
 WRITES_PER_S = 0.04 * DISK_FILES / 86_400
@@ -25,7 +32,7 @@ class Load:
     """Generates random GET and PUT requests on the drives in `hosts`, and records their latencies."""
 
     def __init__(
-        self, hosts: Sequence[Sequence[Drive]], mix: Sequence[ChunkClass], members: Members, random: Random
+        self, hosts: Sequence[Sequence[Drive]], mix: Sequence[ChunkClass], members: MemberCpuCores, random: Random
     ) -> None:
         self._hosts = hosts
         self._mix = mix
@@ -42,12 +49,12 @@ class Load:
                 await trio.sleep(random.expovariate((1 + GETS_PER_PUT) * sum(puts_per_s)))
                 (sort,) = random.choices(self._mix, puts_per_s)
                 drives, api = (
-                    pick_spread_disks(random, self._hosts, sort.scheme.disks),
+                    pick_disks_across_hosts(random, self._hosts, sort.scheme.disks),
                     random.choice(self._hosts)[0].host,
                 )
                 nursery.start_soon(self._get if random.randint(0, GETS_PER_PUT) else self._put, sort, drives, api)
 
-    def take_p99_ms(self) -> dict[str, float]:
+    def read_and_reset_p99_ms(self) -> dict[str, float]:
         """Return the 99th percentile latency of each kind of request since the last call, and reset the
         measurements."""
         latencies, self._latencies = self._latencies, defaultdict(list)
@@ -55,7 +62,7 @@ class Load:
 
     async def _get(self, sort: ChunkClass, drives: Sequence[Drive], api: Host) -> None:
         async def read(drive: Drive) -> None:
-            await drive.serve_client(read_s(sort.file_bytes))
+            await drive.serve_client(chunk_read_time_s(sort.file_bytes))
             await drive.host.send(sort.file_bytes, api)
 
         began = trio.current_time()
@@ -71,12 +78,12 @@ class Load:
 
         async def write(drive: Drive) -> None:
             await api.send(sort.file_bytes, drive.host)
-            await drive.serve_client(write_s([sort.file_bytes]))
+            await drive.serve_client(chunk_write_time_s([sort.file_bytes]))
             took_s.append(trio.current_time() - began)
 
         async with trio.open_nursery() as nursery:
             for drive in drives:
                 nursery.start_soon(write, drive)
         self._latencies["PUT"].append(took_s[-2] + self._members.apply(OVERWRITE_S) - trio.current_time())
-        for drive in pick_spread_disks(self._random, self._hosts, len(drives)):
-            drive.disk.enqueue(delete_s(sort.file_bytes))
+        for drive in pick_disks_across_hosts(self._random, self._hosts, len(drives)):
+            drive.disk.enqueue_work(chunk_delete_time_s(sort.file_bytes))

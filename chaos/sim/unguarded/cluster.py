@@ -83,7 +83,7 @@ class _ReplicatedList(library.SyncObj):  # type: ignore[misc]
     @library.replicated  # type: ignore[untyped-decorator]
     def put(self, value: int) -> None:
         """Append a number to the replicated list."""
-        self.process.cluster.checker.on_applied(self.process.member.slot, self.values, value)
+        self.process.cluster.checker.on_command_applied(self.process.member.slot, self.values, value)
         self.values = (*self.values, value)
 
 
@@ -122,7 +122,7 @@ class PlainLibraryProcess(HostedProcess):
         )
 
     @property
-    def leads(self) -> bool:
+    def believes_it_is_leader(self) -> bool:
         """Whether this member believes that it is the leader."""
         return bool(self.list._isLeader())
 
@@ -154,22 +154,22 @@ class PlainLibraryProcess(HostedProcess):
         self.world.trace(self.member.name, "to S{}: {}", slot, message)
         to, size = self.cluster.members[slot], len(repr(frame))
         return self.network.send(
-            channel.outgoing, size, to.deliver, PlainLibraryProcess.receive, self.member.slot, frame
+            channel.outgoing, size, to.deliver_message, PlainLibraryProcess.receive, self.member.slot, frame
         )
 
     def receive(self, sender: int, frame: Any) -> None:
         """Queue a received message, and schedule a run of the library's loop."""
         self._inbox.append((sender, frame))
-        self.wake()
+        self.wake_library_loop()
 
-    def wake(self) -> None:
+    def wake_library_loop(self) -> None:
         """Run the library's loop soon."""
         if not self._stepping:
             self._stepping = True
             self.call_later(0.0, self._step)
 
     def _tick(self) -> None:
-        self.wake()
+        self.wake_library_loop()
         self.call_later(TICK_S, self._tick)
 
     def _step(self) -> None:
@@ -191,12 +191,12 @@ class PlainLibraryProcess(HostedProcess):
 
     def _check_invariants(self) -> None:
         checker, log, slot = self.cluster.checker, self.journal.all_entries(), self.member.slot
-        if self.leads:
-            checker.on_leading(slot, self.pid, self.term, log)
+        if self.believes_it_is_leader:
+            checker.on_member_is_leader(slot, self.pid, self.term, log)
         commit = min(int(self.list.raftCommitIndex), int(self.list.raftLastApplied))
         if commit > self._commit and log:
             for entry in log[max(0, self._commit + 1 - log[0][1]) : max(0, commit + 1 - log[0][1])]:
-                checker.on_committed(slot, entry, self.term)
+                checker.on_entry_committed(slot, entry, self.term)
             self._commit = commit
 
 
@@ -266,7 +266,11 @@ class PlainLibraryCluster:
 
     def newest_leader(self) -> int | None:
         """Return the slot of the leader with the newest term, or None if no member is a leader."""
-        led = [(m.process.term, m.slot) for m in self.members.values() if m.process is not None and m.process.leads]
+        led = [
+            (m.process.term, m.slot)
+            for m in self.members.values()
+            if m.process is not None and m.process.believes_it_is_leader
+        ]
         return max(led)[1] if led else None
 
     def _run_client_operation(self) -> None:
@@ -277,7 +281,7 @@ class PlainLibraryCluster:
         if process is not None and not process.member.paused:
             if draw.random() < 0.5:
                 self._put(process)
-            elif process.leads:
+            elif process.believes_it_is_leader:
                 self.count("reads")
                 self.checker.check_read(process.member.slot, process.list.values)
         if not self.stopping:
@@ -293,11 +297,11 @@ class PlainLibraryCluster:
                 self.checker.acknowledged.add(value)
 
         process.list.put(value, callback=done)
-        process.wake()
+        process.wake_library_loop()
 
-    def heal_and_check(self) -> None:
+    def heal_faults_and_check_recovery(self) -> None:
         """Undo all faults, let the cluster converge, and check its final state."""
-        self.network.open_all()
+        self.network.open_all_links()
         for link in self.network.links.values():
             link.reset()
         for member in self.members.values():
@@ -342,8 +346,8 @@ def simulate(seed: int, *, power: bool, compacts: bool, transcript: Transcript |
     cluster = PlainLibraryCluster(world, power=power, compacts=compacts)
     faults = _PlainLibraryFaults(cluster)
     world.run(WARM_UP_S)
-    faults.start_injecting()
+    faults.start_injecting_faults()
     world.run(FAULTS_S)
-    faults.stop_injecting()
-    cluster.heal_and_check()
+    faults.stop_injecting_faults()
+    cluster.heal_faults_and_check_recovery()
     return PlainLibraryOutcome(seed, world.now - START_S, dict(sorted(cluster.counts.items())), cluster.checker.broken)

@@ -45,7 +45,7 @@ class PlainLibraryChecker:
         if known[0] != command or (None not in (known[1], found[1]) and known[1] != found[1]):
             self.record_violation("log matching", "log entry {} of term {} differs between members", index, term)
 
-    def on_committed(self, slot: int, entry: Entry, term: int) -> None:
+    def on_entry_committed(self, slot: int, entry: Entry, term: int) -> None:
         """Check that an entry that a member considers committed equals the entry that other members committed at that
         index."""
         known, _ = self._committed.setdefault(entry[1], (entry, term))
@@ -55,7 +55,7 @@ class PlainLibraryChecker:
             )
             self.record_violation("state machine safety", how, slot, entry[2], entry[1], known[2])
 
-    def on_leading(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
+    def on_member_is_leader(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
         """Check election safety and leader completeness for a member that is the leader of `term`."""
         known = self._leaders.get(term)
         if known is None:
@@ -77,7 +77,7 @@ class PlainLibraryChecker:
                     index,
                 )
 
-    def on_applied(self, slot: int, values: Sequence[int], value: int) -> None:
+    def on_command_applied(self, slot: int, values: Sequence[int], value: int) -> None:
         """Check that a member does not apply the same command twice."""
         if value in values:
             self.record_violation("applied once", "S{} applied the command {} twice", slot, value)

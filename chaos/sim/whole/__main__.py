@@ -47,7 +47,7 @@ def main() -> None:
     programs.install()
     product.install()
     from chaos.sim.simulate_whole import SeedRequest, SeedResult
-    from chaos.sim.whole.run import run_and_exit
+    from chaos.sim.whole.run import run_seed_and_exit
 
     _remove_abandoned_folders()
     for line in requests:
@@ -56,7 +56,7 @@ def main() -> None:
             ended, running = posix.pipe()
             if (child := posix.fork()) == 0:
                 _configure_seed_process()
-                run_and_exit(request, folder)
+                run_seed_and_exit(request, folder)
             posix.close(running)
             code = _wait_for_seed_process(child, ended)
         if code:  # a kill is a failure too, because the kernel kills a process that leaks memory

@@ -79,7 +79,7 @@ class Server:
         program = self.start_command(*words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         return program.wait(), program.communicate()[0]
 
-    def keep_running(self) -> None:
+    def keep_server_command_running(self) -> None:
         """Run the server's command, and restart it whenever it exits.
 
         Like a container engine, this kills all other processes of the host when the main process exits.
@@ -135,7 +135,7 @@ class Cluster:
 
     def start(self, *, drives: int | None = None) -> None:
         """Start all servers. With `drives`, a single server starts with only that many of its drives."""
-        replace_attributes(create, dump=self._dump_with_seed_settings)
+        replace_attributes(create, dump=self._dump_config_with_seed_settings)
         # Enables frequent saving of the pack table (the index of packed chunks); by default, only large disks save it,
         # and rarely.
         if WORLD.random.random() < 0.5:
@@ -150,16 +150,16 @@ class Cluster:
                 server.command = ["autojoin", server.folder, f"--hosts={hosts}", f"--secret-file={secret}"]
                 server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]
                 server.command += [f"--disk={folder}/disk" for folder in folders]
-            WORLD.start_thread(server.keep_running)
+            WORLD.start_thread(server.keep_server_command_running)
         NETWORK.hosts[WORLD.process.host.address] = WORLD.process.host  # makes the clients' webhook reachable
-        WORLD.exit_callbacks.append(self._check_exit)
+        WORLD.exit_callbacks.append(self._check_process_exit)
         NETWORK.send_keepalives()
 
-    def _dump_with_seed_settings(self, config: Config) -> str:
+    def _dump_config_with_seed_settings(self, config: Config) -> str:
         limits, timings = changed(config.limits, **self._limits), changed(config.timings, **self._timings)
         return dump(changed(config, limits=limits, timings=timings))
 
-    def _check_exit(self, process: Process) -> None:
+    def _check_process_exit(self, process: Process) -> None:
         """Check an exited process: a node may fail only because of its drive, or because a fault has killed a process
         that it forked."""
         if process.code and process.host.is_on:

@@ -21,7 +21,7 @@ START_S_MAX = 60.0
 _FORK_CLOCK_OFFSET_S = 600.0
 
 
-def run_fork(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
+def run_forked_cluster(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
     """Run a copy of all drives instead of the cluster, and then start the original again. Return the copy's resulting
     contents of the `weak` drives, which are the drives that faults may destroy.
 

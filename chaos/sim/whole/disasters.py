@@ -66,7 +66,7 @@ def recovery(cluster: Cluster) -> None:
     _run_trilith(cluster, "recover", server.folder, "--yes", expected=expected)
 
 
-def repair(cluster: Cluster) -> None:
+def metadata_repair(cluster: Cluster) -> None:
     """Flip a bit in the database or the journal of the only member, and restart the server so that it repairs
     itself."""
     command = cluster.servers[0].command
@@ -119,3 +119,7 @@ def _run_trilith(cluster: Cluster, *words: object, expected: int = CommandExit.O
         cluster.transcript.finish_seed(
             f"disaster: `trilith {words[0]}` exited with the unexpected code {code}: {output.decode()[-600:]}"
         )
+
+
+BY_NAME = {"backup": backup, "recovery": recovery, "mending": metadata_repair, "salvage": salvage}
+"""The disasters, keyed by the names that the option `--with` accepts."""

@@ -25,7 +25,7 @@ from chaos.sim.machine.programs import boot
 from chaos.sim.machine.scheduler import WORLD, Process, replace_attributes
 from chaos.sim.simulate_whole import REST
 from chaos.sim.whole.cluster import Cluster, Server
-from chaos.sim.whole.copies import run_fork
+from chaos.sim.whole.copies import run_forked_cluster
 from chaos.sim.whole.kept_objects import DurableObjectsClient
 from chaos.sim.whole.transcript import process_label
 from chaos.sim.whole.votes import VoteChecker
@@ -65,7 +65,7 @@ class Faults:
                 self._servers[0].run_command("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
                 WORLD.sleep(4)
         if self.forked_copy in self._kinds:
-            self._copies["forked copy"] = run_fork(self._cluster, self._weak_drives, self._rng)
+            self._copies["forked copy"] = run_forked_cluster(self._cluster, self._weak_drives, self._rng)
             self._votes.forget_votes()
         return self.forked_copy in self._kinds
 
@@ -183,7 +183,7 @@ class Faults:
         def delayed_delete(store: Store, names: Sequence[ChunkName], horizon: int) -> list[bool]:
             if names:
                 self._record_fault("late deletion", f"{len(names)} chunks")
-                self._kept.store_again([chunk_id for _, chunk_id in names])
+                self._kept.reuse_content_of_deleted_objects([chunk_id for _, chunk_id in names])
                 WORLD.sleep(self._rng.uniform(0, 2))
             return delete(store, names, horizon)
 
@@ -235,13 +235,13 @@ class Faults:
         def switch_to(*arguments: object) -> None:
             if WORLD.process.host is server.host:
                 began.set()
-            original["_switch_to_copy"](*arguments)
+            original["_switch_to_compacted_copy"](*arguments)
 
         replace_attributes(compaction, COMPACTION_DELAY_S=1.0)
         replace_attributes(compaction.Compaction, _is_due=lambda _: True, _switch_to_copy=switch_to)
         has_begun = began.wait(12)
         replace_attributes(
-            compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_copy"]
+            compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_compacted_copy"]
         )
         if has_begun and self._rng.random() < 0.7:
             WORLD.sleep(self._rng.uniform(0, 8 * server.drives[0].sync_s))
@@ -285,7 +285,11 @@ class Faults:
 
         The other stewards must take over long before the lost steward's lease expires.
         """
-        rest_ms, resting, until = StewardLease._idle_extension_ms, set[StewardLease](), WORLD.now + 5 * REST_AFTER_S
+        rest_ms, resting, until = (
+            StewardLease._idle_lease_extension_ms,
+            set[StewardLease](),
+            WORLD.now + 5 * REST_AFTER_S,
+        )
 
         def recording_rest_ms(lease: StewardLease) -> int | None:
             (resting.add if (found := rest_ms(lease)) else resting.discard)(lease)

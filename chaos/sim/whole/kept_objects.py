@@ -59,10 +59,10 @@ class DurableObjectsClient:
             elif is_stored and (await self._send("DELETE", path)).status == 204:
                 self._deleted[compute_id_and_hashes(body)[0]] = body
             if self.bodies and not is_garbage:
-                await self._read_and_verify(self._rng.choice([*self.bodies]))
+                await self._read_and_verify_object(self._rng.choice([*self.bodies]))
             await trio.sleep(self._rng.uniform(0, 2 * interval_s))
 
-    async def run_bursts(self) -> None:
+    async def write_object_bursts(self) -> None:
         """Repeatedly write a burst of concurrent objects through one host, each large enough for its own chunk file,
         until cancelled."""
 
@@ -87,17 +87,17 @@ class DurableObjectsClient:
             )
         self.bodies[path] = body
 
-    def store_again(self, chunk_ids: list[bytes]) -> None:
+    def reuse_content_of_deleted_objects(self, chunk_ids: list[bytes]) -> None:
         """Make the next writes reuse the content of the deleted objects that had these chunks."""
         self._bodies_to_store_again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
 
     async def check(self) -> None:
         """Check that all objects can be read from the healthy cluster."""
         for path in self.bodies:
-            if not await self._read_and_verify(path):
+            if not await self._read_and_verify_object(path):
                 self._cluster.transcript.finish_seed(f"durability: {path} cannot be read")
 
-    def inspect_drives(self) -> tuple[str, str]:
+    def find_replica_problems(self) -> tuple[str, str]:
         """Inspect the replicas on all drives, and return two problem descriptions, each empty if there is no such
         problem.
 
@@ -123,14 +123,14 @@ class DurableObjectsClient:
         for chunk_id, path in wanted.items():
             lacking = min(3, len(disks)) - len(zones[path])
             if lacking == 1 and any(
-                _is_unlisted_record(one) for one in self.corrupted_replicas if one.name[1] == chunk_id
+                _is_pack_record_unlisted(one) for one in self.corrupted_replicas if one.name[1] == chunk_id
             ):
                 unwanted = f"a record of {path} has a corrupt header"
             elif lacking > 0:
                 return f"{path} is only in {sorted(zones[path])}", unwanted
         return "", unwanted
 
-    async def _read_and_verify(self, path: str) -> bool:
+    async def _read_and_verify_object(self, path: str) -> bool:
         response = await self._send("GET", path)
         if response.status not in (0, 503) and response.body != self.bodies[path]:
             self._cluster.transcript.finish_seed(
@@ -150,7 +150,7 @@ class DurableObjectsClient:
             connection.close_nowait()
 
 
-def _is_unlisted_record(replica: Replica) -> bool:
+def _is_pack_record_unlisted(replica: Replica) -> bool:
     """Return whether a corrupted record is still in its pack but invisible to listings. Like all bit rot, this is
     detected only by a scrub."""
     if not (replica.is_packed and replica.path.exists()):

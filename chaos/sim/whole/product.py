@@ -61,7 +61,7 @@ def install() -> None:
     _lower_large_transaction_threshold()
 
 
-def replace_everywhere(old: object, new: object) -> None:
+def replace_in_all_modules(old: object, new: object) -> None:
     """Replace a function or a class in all modules that have imported it."""
     for module in _product_modules():
         vars(module).update({name: new for name, value in vars(module).items() if value is old})
@@ -80,19 +80,19 @@ def _replace_system_calls() -> None:
     from metaraft.rows import cold_pages, lock_table
     from metaraft.server import state_clock
 
-    replace_everywhere(disk.allocate, files.allocate)
+    replace_in_all_modules(disk.allocate, files.allocate)
     replace_attributes(disk.Disk, sync_filesystem=staticmethod(files.sync_drive), bypass_cache=do_nothing)
     replace_attributes(disk.Disk, open_nowait=lambda self, path: self.open_readonly(Path(path.decode())))
-    replace_everywhere(
+    replace_in_all_modules(
         folder_for_cached_reads, lambda path: os.path.relpath(path).encode() * (WORLD.random.random() < 0.7)
     )
     replace_attributes(SharedMemory, use_huge_pages=do_nothing)
-    replace_everywhere(process.release_memory, do_nothing)
-    replace_everywhere(process.set_database_pages_locked, do_nothing)
-    replace_everywhere(installed.guard_imports, do_nothing)
-    replace_everywhere(state_clock.is_wall_clock_synchronized, lambda: not WORLD.process.host.offset_s)
+    replace_in_all_modules(process.release_freed_memory, do_nothing)
+    replace_in_all_modules(process.set_database_pages_locked, do_nothing)
+    replace_in_all_modules(installed.install_import_version_guard, do_nothing)
+    replace_in_all_modules(state_clock.is_wall_clock_synchronized, lambda: not WORLD.process.host.offset_s)
     roots = work_folder.work_folder_roots
-    replace_everywhere(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
+    replace_in_all_modules(roots, lambda uid: [Path.cwd() / WORLD.process.host.name / "run" / roots(uid)[0].name])
     replace_attributes(cold_pages, count_major_faults=lambda: 0)
     replace_attributes(lock_table, _SHARED_MEMORY_FOLDER="tmp")
 
@@ -134,9 +134,9 @@ def _replace_process_forking() -> None:
         except (ChildProcessError, Unavailable) as error:
             raise Unavailable("NotChecked", str(error)) from error
 
-    replace_everywhere(forks.preload_modules_for_fork, lambda: False)
+    replace_in_all_modules(forks.preload_modules_for_fork, lambda: False)
     # No exec is simulated; the supervisor restarts the process instead.
-    replace_everywhere(kept_ports.keep_ports_open, do_nothing)
+    replace_in_all_modules(kept_ports.keep_ports_open, do_nothing)
     replace_attributes(isolation, _fork_and_read_response=in_fork)
 
 
@@ -154,11 +154,11 @@ def _make_globals_process_local() -> None:
     WORLD.make_process_local(restarts, "_STARTED", wall_time)
     WORLD.make_process_local(failover, "_failed_at", dict)
     WORLD.make_process_local(_config, "_CONFIG", partial(copy.copy, _config._CONFIG))
-    for cached in (peer_check.peer_check_in, host_ceiling._open_limiter):
-        replace_everywhere(cached, _cached_by_process(cached.__wrapped__))
+    for cached in (peer_check.peer_check_for_tls_folder, host_ceiling._open_limiter):
+        replace_in_all_modules(cached, _cache_results_per_process(cached.__wrapped__))
 
 
-def _cached_by_process(function: Callable[..., object]) -> Callable[..., object]:
+def _cache_results_per_process(function: Callable[..., object]) -> Callable[..., object]:
     cached = cache(lambda _pid, *arguments: function(*arguments))
     return lambda *arguments: cached(os.getpid(), *arguments)
 

@@ -92,7 +92,7 @@ _CLIENTS: dict[str, tuple[Any, Callable[[Any], Awaitable[None]]]] = {
 }
 
 
-def run_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
+def run_seed_and_exit(request: SeedRequest, folder: Path) -> NoReturn:
     """Run a seed in an empty directory, print its result, and exit the process."""
     transcript = Transcript(request)
     try:
@@ -130,7 +130,7 @@ def _plant_mutant(mutant: str) -> AbstractContextManager[None]:
         return nullcontext()
     from chaos.sim.mutants import search
 
-    return search.mutants_by_name([mutant])[0].planted()
+    return search.mutants_by_name([mutant])[0].patched_into_product()
 
 
 def _run_scenario(cluster: Cluster, name: str, *arguments: str) -> NoReturn:
@@ -173,29 +173,29 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
         for work, _ in clients:
             nursery.start_soon(work)
         if is_large:
-            nursery.start_soon(kept.run_bursts)
+            nursery.start_soon(kept.write_object_bursts)
         await trio.sleep(1)
         await trio.to_thread.run_sync(faults.inject, seconds)
         await trio.sleep(1)
         nursery.cancel_scope.cancel()
     transcript.record("all faults have stopped")
-    transcript.counts["acknowledged writes"] = load.progress.acknowledged_count + len(kept.bodies)
+    transcript.counts["acknowledged writes"] = load.progress.acknowledged_write_count + len(kept.bodies)
     _check_linearizability(cluster, load)
-    await _wait_until_healed(cluster, kept, faults)
+    await _wait_until_cluster_healed(cluster, kept, faults)
     if GROWTH in plan.faults:
         # Empties a drive to test the cluster status, which has reported that the cluster survives the loss of any
         # drive.
         await trio.to_thread.run_sync(faults.emptied)
-        await _wait_until_healed(cluster, kept, faults)
+        await _wait_until_cluster_healed(cluster, kept, faults)
     for _, check in clients:
         await check()
     if REST in plan.faults:
         await trio.to_thread.run_sync(faults.empty_host_while_idle)
-        await _wait_until_healed(cluster, kept, faults)
+        await _wait_until_cluster_healed(cluster, kept, faults)
         await kept.check()
     for name in plan.disasters:
         await kept.store_final_object()
-        await trio.to_thread.run_sync(getattr(disasters, name), cluster)
+        await trio.to_thread.run_sync(disasters.BY_NAME[name], cluster)
         await kept.check()
         await load.read_back_all_keys()
         for _, check in (features[one] for one in _FEATURES_CHECKED_AFTER_DISASTER if one in features):
@@ -210,7 +210,7 @@ async def _prepare_feature(cluster: Cluster, feature: str, services: trio.Nurser
             return partial((shared := SharedChunksWorkload(cluster)).run, 2 * INTERVAL_S), shared.check
         case "notified":
             notified = NotificationWorkload(cluster.access(), cluster.seed, host=WORLD.process.host.address)
-            await notified.prepare(services, cluster.access(operator=True))
+            await notified.set_up_bucket_and_webhook(services, cluster.access(operator=True))
             return partial(notified.write, 0, INTERVAL_S), partial(
                 notified.check, RECOVERY_TIMEOUT_S, cluster.record_violation
             )
@@ -252,12 +252,12 @@ async def _first_status_problem(cluster: Cluster) -> str:
     return ""
 
 
-async def _wait_until_healed(cluster: Cluster, kept: DurableObjectsClient, faults: Faults) -> None:
+async def _wait_until_cluster_healed(cluster: Cluster, kept: DurableObjectsClient, faults: Faults) -> None:
     began = honest_at = WORLD.now
     while True:
         complaint = await _first_status_problem(cluster)
         await trio.to_thread.run_sync(faults.follow_recovery_instructions, complaint)
-        under_replicated, unwanted = kept.inspect_drives()
+        under_replicated, unwanted = kept.find_replica_problems()
         if complaint or not under_replicated:
             honest_at = WORLD.now
         elif WORLD.now > honest_at + FALSE_OK_S:

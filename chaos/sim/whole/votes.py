@@ -26,7 +26,14 @@ class VoteChecker:
 
         def watched(loop: ReadyLoop, core: Any, journal: Journal, *more: Any, send: Any, **named: Any) -> None:
             self._check_vote_remembered(journal)
-            start(loop, core, journal, *more, send=partial(self._send_and_record, journal.incarnation, send), **named)
+            start(
+                loop,
+                core,
+                journal,
+                *more,
+                send=partial(self._send_message_and_record_vote, journal.incarnation, send),
+                **named,
+            )
 
         replace_attributes(ReadyLoop, __init__=watched)
 
@@ -39,7 +46,7 @@ class VoteChecker:
         before = len(self._voters)
         return self._voters[-1] if WORLD.wait_for(lambda: self._voters[before:], self._waiters, timeout_s) else None
 
-    def _send_and_record(
+    def _send_message_and_record_vote(
         self, incarnation: str, send: Callable[[int, Message], None], slot: int, message: Message
     ) -> None:
         send(slot, message)

@@ -150,7 +150,7 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     changed_keys = ()
 
 
-def garbage_cursor(revision: int) -> bytes:
+def mark_garbage_cursor(revision: int) -> bytes:
     """Return the `MarkGarbage` cursor that starts at the chunks that lost their last reference at `revision` or
     later."""
     return revision.to_bytes(8)

@@ -47,7 +47,7 @@ COLDNESS = {
 type Action = Literal["current", "noncurrent", "marker", "upload"]
 
 
-def is_colder(storage_class: str, than: str) -> bool:
+def is_colder_storage_class(storage_class: str, than: str) -> bool:
     """Return whether a lifecycle rule may move a version from the class `than` to `storage_class`. Classes that are not
     in `COLDNESS` count as STANDARD."""
     return COLDNESS.get(storage_class, 0) > COLDNESS.get(than, 0)

@@ -105,22 +105,22 @@ class AccessChanges:
         self.revision = revision
         self.subjects = subjects
 
-    def are_unchanged_since(self, subjects: Iterable[Subject], since: int) -> bool:
+    def are_rules_unchanged_since_revision(self, subjects: Iterable[Subject], since: int) -> bool:
         """Return whether it is certain that the access rules of these subjects (users, keys, buckets and so on) have
         not changed after the revision `since`."""
         if since == self.revision:
             return True
         if not 0 < self.revision - since <= len(self.subjects):
             return False
-        changed_at = self._changed_at
+        changed_at = self._change_revision_by_subject
         return all(changed_at.get(subject, 0) <= since for subject in subjects)
 
-    def subjects_changed_after(self, revision: int) -> Subjects:
+    def subjects_changed_after_revision(self, revision: int) -> Subjects:
         """Return the hashes of the users, keys, buckets and other subjects whose access rules have changed after
         `revision`, as far as they are known."""
         return self.subjects[revision - self.revision :] if revision < self.revision else ()
 
-    def extended_to(self, revision: int, subjects: Subjects) -> "AccessChanges":
+    def extended_to_revision(self, revision: int, subjects: Subjects) -> "AccessChanges":
         """Return a copy that is extended up to the newer `revision`. `subjects` lists what the last revisions up to
         `revision` have changed."""
         steps = revision - self.revision
@@ -130,6 +130,6 @@ class AccessChanges:
         return AccessChanges(revision, known[-ACCESS_CHANGES_MAX:])
 
     @cached_property
-    def _changed_at(self) -> dict[Subject, int]:
+    def _change_revision_by_subject(self) -> dict[Subject, int]:
         first = self.revision - len(self.subjects) + 1
         return dict(zip(self.subjects, count(first), strict=False)) | {EVERY_SUBJECT: self.revision}

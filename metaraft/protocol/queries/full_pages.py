@@ -24,14 +24,14 @@ class FillPage(Query[Page], frozen=True, tag="fill_page"):
     patience_ms: int
 
 
-def entries_field(page: Page) -> str:
+def page_entries_field_name(page: Page) -> str:
     """Return the name of the field that holds the entries of this type of page."""
     return next(name for name in ("objects", "versions", "uploads", "differences") if hasattr(page, name))
 
 
 def page_size(page: Page) -> int:
     """Return the number of entries and common prefixes in a page."""
-    return len(getattr(page, entries_field(page))) + len(getattr(page, "prefixes", ()))
+    return len(getattr(page, page_entries_field_name(page))) + len(getattr(page, "prefixes", ()))
 
 
 def next_page_query(listing: Listing, page: Page, limit: int) -> Listing:

@@ -31,7 +31,7 @@ class ListedNamedKey(msgspec.Struct, frozen=True, array_like=True):
     uses: tuple[KeyVersionUsage, ...]
 
     @property
-    def outdated_count(self) -> int:
+    def outdated_key_use_count(self) -> int:
         """The number of object versions and uploads that still use an older version of the key."""
         key = self.key
         if key is None:
@@ -39,7 +39,7 @@ class ListedNamedKey(msgspec.Struct, frozen=True, array_like=True):
         return sum(use.total for use in self.uses if use.key_id == key.key_id and use.version < key.versions[0].number)
 
     @property
-    def used_versions(self) -> set[int]:
+    def used_key_versions(self) -> set[int]:
         """The numbers of the key's versions that are in use."""
         return {use.version for use in self.uses if self.key is not None and use.key_id == self.key.key_id}
 
@@ -50,11 +50,11 @@ class ListedNamedKey(msgspec.Struct, frozen=True, array_like=True):
         key = self.key
         if key is None:
             return None
-        used = self.used_versions | {key.versions[0].number}
+        used = self.used_key_versions | {key.versions[0].number}
         return msgspec.structs.replace(key, versions=tuple(one for one in key.versions if one.number in used))
 
     @property
-    def unreadable_count(self) -> int:
+    def unreadable_object_count(self) -> int:
         """The number of object versions and uploads that are unreadable because they use a removed key with this
         name."""
         return sum(use.total for use in self.uses if self.key is None or use.key_id != self.key.key_id)

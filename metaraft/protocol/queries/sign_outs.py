@@ -18,7 +18,7 @@ class SignOuts(msgspec.Struct, frozen=True, tag="sign_outs"):
     def is_signed_out(self, session: bytes, expires_s: int) -> bool:
         return expires_s <= self.floor_s or (expires_s, session) in self.ended
 
-    def is_signed_out_everywhere_since(self, issued_s: int) -> bool:
+    def is_covered_by_global_sign_out(self, issued_s: int) -> bool:
         return any(session == EVERY_SESSION and issued_s <= until_s for until_s, session in self.ended)
 
 

@@ -17,7 +17,7 @@ from metaraft.rows import access
 from metaraft.rows.access import Identity, entity_key, inline_policies_prefix, policy_document_key
 from metaraft.rows.named_keys import iter_named_keys_with_uses, named_key_row_key
 from metaraft.rows.schema import Kind, kind_prefix, user_key
-from metaraft.rows.sign_outs import sign_out_all
+from metaraft.rows.sign_outs import sign_out_all_sessions
 
 _DENY_ALL = b'{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
 
@@ -29,7 +29,7 @@ def repair_access_rows(rows: SalvageDatabase, now_s: int, report: FindingReporte
     _drop_orphaned_access_rows(rows, report)
     _rebuild_access_indexes(rows)
     if rows.gaps.intersection(prefix_range(kind_prefix(Kind.SIGN_OUT))):
-        sign_out_all(rows, now_s)
+        sign_out_all_sessions(rows, now_s)
         report(BlockedFinding("sessions", "of the web console", "the records of signed-out sessions may be lost"))
     for one in iter_named_keys_with_uses(rows):
         if one.key is not None and one.name != DEFAULT_KEY and named_key_row_key(one.name) in rows.gaps:
@@ -97,9 +97,9 @@ def _repair_identity(rows: SalvageDatabase, old: Identity, report: FindingReport
         lost.append("an inline policy")
     if lost:
         new = replace(new, attached=tuple(dict.fromkeys((*new.attached, _ensure_deny_all_policy(rows, old.account)))))
-        kind = access.kind_of(old)
+        kind = access.entity_kind_of(old)
         assert kind != "profile", "an instance profile is not an identity"
-        rows.store(user_key(old.name) if kind == "user" else entity_key(kind, access.id_of(old)), new)
+        rows.store(user_key(old.name) if kind == "user" else entity_key(kind, access.entity_id_of(old)), new)
         report(BlockedFinding(kind, old.name, f"it may have lost {' and '.join(lost)}", old.account))
 
 

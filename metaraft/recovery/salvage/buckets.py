@@ -27,8 +27,8 @@ from metaraft.rows.schema import (
     Kind,
     bucket_key,
     bucket_name_key,
+    bucket_setting_key,
     object_key_of,
-    setting_key,
 )
 from metaraft.rows.targets import target_key
 from metaraft.state.counters import Counters
@@ -79,7 +79,7 @@ def rebuild_buckets(rows: SalvageDatabase, host: RecoveryHostInfo, report: Findi
             decode_bucket(row) if row else Bucket(name, number, DEFAULT_SPACE, 0, host.root, Replicated(host.copies))
         )
         found[number] = store_bucket_with_unique_name(
-            rows, _with_safe_settings(rows, bucket) if key in rows.gaps else bucket
+            rows, _bucket_with_safe_settings(rows, bucket) if key in rows.gaps else bucket
         )
         _maybe_block_bucket_access(rows, found[number], report)
     for key, _ in rows.scan_prefixes(*_PER_BUCKET_KINDS):
@@ -88,7 +88,7 @@ def rebuild_buckets(rows: SalvageDatabase, host: RecoveryHostInfo, report: Findi
     return found
 
 
-def _with_safe_settings(rows: SalvageDatabase, bucket: Bucket) -> Bucket:
+def _bucket_with_safe_settings(rows: SalvageDatabase, bucket: Bucket) -> Bucket:
     """Return the bucket with safe settings, for a bucket whose salvaged row may be outdated. Versioning is enabled, so
     that no write destroys a version. Object lock is enabled if any version has a lock, so that the lock can be managed.
     """
@@ -100,12 +100,14 @@ def _with_safe_settings(rows: SalvageDatabase, bucket: Bucket) -> Bucket:
 
 def _maybe_block_bucket_access(rows: SalvageDatabase, bucket: Bucket, report: FindingReporter) -> None:
     lost = [
-        name for name in _ACCESS_LIMITING_SETTINGS if setting_key(bucket.space, bucket.bucket_id, name) in rows.gaps
+        name
+        for name in _ACCESS_LIMITING_SETTINGS
+        if bucket_setting_key(bucket.space, bucket.bucket_id, name) in rows.gaps
     ]
     if bucket_rows_prefix(bucket) in rows.gaps:
         lost += ["owner", "default retention", "default encryption", "history", "versioning (it has been enabled)"]
     if lost:
-        key, arn = setting_key(bucket.space, bucket.bucket_id, BUCKET_POLICY), f"arn:aws:s3:::{bucket.name}"
+        key, arn = bucket_setting_key(bucket.space, bucket.bucket_id, BUCKET_POLICY), f"arn:aws:s3:::{bucket.name}"
         previous_policy = (rows.get(key) or b"").partition(b"\0")[0].decode()
         deny = {"Sid": "ClosedByRecovery", "Effect": "Deny", "Principal": "*", "Action": "s3:*"}
         policy = {"Version": "2012-10-17", "Statement": [deny | {"Resource": [arn, f"{arn}/*"]}]}
@@ -137,7 +139,7 @@ def repair_bucket_features(
             busy=(),
             limited=bucket.limited or any(map(rows.get, quota_keys(bucket))),
             lifecycle=_repair_lifecycle(rows, counters, bucket, report),
-            feed=_repair_feed(rows, counters, bucket, report),
+            feed=_repair_change_feed(rows, counters, bucket, report),
             replication=_repair_replication_links(rows, bucket, report),
         )
     _rebuild_replication_backlogs(rows, counters, buckets)
@@ -163,7 +165,7 @@ def _repair_lifecycle(rows: SalvageDatabase, counters: Counters, bucket: Bucket,
     return 0
 
 
-def _repair_feed(rows: SalvageDatabase, counters: Counters, bucket: Bucket, report: FindingReporter) -> bool:
+def _repair_change_feed(rows: SalvageDatabase, counters: Counters, bucket: Bucket, report: FindingReporter) -> bool:
     space, changes = bucket.space, bucket_rows_prefix(bucket, Kind.CHANGE)
     for one in feeds.subscriptions_of(rows, space, bucket.bucket_id):
         if target_key(one.name) in rows.gaps:
@@ -191,8 +193,10 @@ def _repair_feed(rows: SalvageDatabase, counters: Counters, bucket: Bucket, repo
 
 
 def _repair_replication_links(rows: SalvageDatabase, bucket: Bucket, report: FindingReporter) -> tuple[int, ...]:
-    rules, key = replication.find_rules(rows, bucket), replication.replication_rules_key(bucket)
-    if rules is not None and all(replication.find_link(rows, bucket.space, one) for one in bucket.replication):
+    rules, key = replication.find_replication_rules(rows, bucket), replication.replication_rules_key(bucket)
+    if rules is not None and all(
+        replication.find_replication_link(rows, bucket.space, one) for one in bucket.replication
+    ):
         needed = (key, bucket_rows_prefix(bucket), *map(target_key, rules.targets))
         if not any(one in rows.gaps for one in needed):
             return bucket.replication
@@ -205,8 +209,8 @@ def _repair_replication_links(rows: SalvageDatabase, bucket: Bucket, report: Fin
 def _rebuild_replication_backlogs(rows: SalvageDatabase, counters: Counters, buckets: Mapping[int, Bucket]) -> None:
     """Rebuild the replication backlogs from the delivery states that the versions record. The verification after a
     restore finds anything else that a target lacks."""
-    for link in replication.all_links(rows, DEFAULT_SPACE):
-        bucket, key = buckets.get(link.bucket_id), replication.link_key(DEFAULT_SPACE, link.link_id)
+    for link in replication.all_replication_links(rows, DEFAULT_SPACE):
+        bucket, key = buckets.get(link.bucket_id), replication.replication_link_key(DEFAULT_SPACE, link.link_id)
         if bucket is None or link.link_id not in bucket.replication:
             rows.delete_prefixes(key, replication.verification_differences_key(DEFAULT_SPACE, link.link_id))
         else:

@@ -13,10 +13,10 @@ from metaraft.recovery.salvage.draft import SCRATCH_PREFIX, SalvageDatabase
 from metaraft.recovery.salvage.findings import RecoveryHostInfo
 from metaraft.recovery.salvage.gaps import prefix_range
 from metaraft.rows import lookups, quotas, schema
-from metaraft.rows.classes import all_classes, class_key
+from metaraft.rows.classes import all_storage_classes, storage_class_key
 from metaraft.rows.lookups import decode_chunk, decode_stripe
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, UploadAssembly
-from metaraft.state.classes import update_class_counts
+from metaraft.state.classes import update_storage_class_counts
 from metaraft.state.conversion import start_bucket_conversion
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import update_key_use_counts
@@ -55,7 +55,7 @@ def _reset_counters(rows: SalvageDatabase, counters: Counters, buckets: Mapping[
         return any(rows.gaps.intersection(prefix_range(bucket_rows_prefix(bucket, kind))) for kind in kinds)
 
     for bucket in buckets.values():
-        is_due = lookups.is_converting(rows, bucket) or has_gap(bucket, Kind.CONVERSION, Kind.REWRITE)
+        is_due = lookups.has_pending_conversion(rows, bucket) or has_gap(bucket, Kind.CONVERSION, Kind.REWRITE)
         rows.delete_prefixes(bucket_rows_prefix(bucket, Kind.CONVERSION))
         # If the bucket's row may be outdated, the storage scheme in that row is only a guess.
         if is_due and counters.state.level >= 2 and bucket_rows_prefix(bucket) not in rows.gaps:
@@ -66,17 +66,17 @@ def _reset_counters(rows: SalvageDatabase, counters: Counters, buckets: Mapping[
     rows.delete_prefixes(Kind.REWRITE, Kind.REWRITE_PROGRESS)
     for key, value in rows.scan_prefixes(Kind.CHUNK, Kind.STRIPE):
         rows.store(key, replace(decode_chunk(value) if key[0] == Kind.CHUNK else decode_stripe(value), count=0))
-    for name, one in all_classes(rows).items():
-        rows.store(class_key(name), DefinedClass(one.storage_class))
+    for name, one in all_storage_classes(rows).items():
+        rows.store(storage_class_key(name), DefinedClass(one.storage_class))
     for key, _ in rows.scan_prefixes(Kind.NAMED_KEY):
         if key.partition(b"\0")[2]:  # a usage counter of a named encryption key, not that key's own row
             rows.delete(key)
 
 
 def _count_class_and_key_usage(rows: SalvageDatabase, counters: Counters, stored: Version | Upload) -> None:
-    if stored.storage_class is not None and rows.get(class_key(stored.storage_class.name)) is None:
-        rows.store(class_key(stored.storage_class.name), DefinedClass(stored.storage_class))
-    update_class_counts(counters, stored, 1)
+    if stored.storage_class is not None and rows.get(storage_class_key(stored.storage_class.name)) is None:
+        rows.store(storage_class_key(stored.storage_class.name), DefinedClass(stored.storage_class))
+    update_storage_class_counts(counters, stored, 1)
     update_key_use_counts(counters, None, stored)
 
 
@@ -86,7 +86,7 @@ def _count_body_references(rows: SalvageDatabase, bucket: Bucket, version: Versi
             for part in parts:
                 _count_part_references(rows, part)
         case model.AssembledBody(upload_id, numbers):
-            key = schema.assembly_key(DEFAULT_SPACE, upload_id)
+            key = schema.upload_assembly_key(DEFAULT_SPACE, upload_id)
             old = (
                 _decode_assembly(row)
                 if (row := rows.get(key))
@@ -133,7 +133,7 @@ def _find_disks_of_lost_chunk_rows(rows: SalvageDatabase, counters: Counters, ho
     steward's repair later finds the replicas on other hosts."""
     if rows.first(*prefix_range(SCRATCH_PREFIX + schema.kind_prefix(Kind.CHUNK))) is None:
         return
-    schemes = lookups.chunk_schemes(rows, DEFAULT_SPACE)
+    schemes = lookups.schemes_with_chunk_rows(rows, DEFAULT_SPACE)
     for disk_id, chunk_id in host.replicas():
         for key in (schema.chunk_key(DEFAULT_SPACE, scheme, chunk_id) for scheme in schemes):
             if rows.get(SCRATCH_PREFIX + key) is not None and counters.is_disk_registered(disk_id):

@@ -73,7 +73,7 @@ def salvage(
     work.mkdir(mode=0o700)
     with translate_lmdb_errors(work), ExitStack() as stack:
         stack.callback(shutil.rmtree, work)
-        merge = _Merge(logs, host, work, stack)
+        merge = _SalvageMerge(logs, host, work, stack)
         if beyond is not None and merge.end <= beyond:
             return None
         try:
@@ -94,7 +94,7 @@ def salvage(
         return manifest
 
 
-class _Merge:
+class _SalvageMerge:
     def __init__(self, logs: Sequence[MetadataSource], host: RecoveryHostInfo, work: Path, stack: ExitStack) -> None:
         self._logs, self._host, self._work, self._stack = logs, host, work, stack
         self._spans = consistent_log_spans(logs, logs[0])
@@ -103,7 +103,7 @@ class _Merge:
         for source in logs:
             with suppress(OSError):  # skips a database file that is missing
                 self._files.append(file := PageFile(stack.enter_context(source.database.open("rb")).fileno()))
-                self._copies += self._copies_in(source, file)
+                self._copies += self._database_copies_in_file(source, file)
         self._copies.sort(key=lambda one: one.position)
         self.end = max([logs[0].end, *(one.position for one in self._copies)])
 
@@ -117,12 +117,12 @@ class _Merge:
             if is_intact and older.position == copy.position:
                 continue
             rows = self._create_working_database(str(number), copy.position)
-            is_intact = self._read_copy(copy, rows, older)
+            is_intact = self._read_database_copy(copy, rows, older)
             older.discard()
         self._replay_log_until(rows, None)
         return rows, is_intact
 
-    def _copies_in(self, source: MetadataSource, file: PageFile) -> Iterator[_DatabaseCopy]:
+    def _database_copies_in_file(self, source: MetadataSource, file: PageFile) -> Iterator[_DatabaseCopy]:
         for tree in find_trees(file, is_compact=source.kind == "mirror"):
             first = next(tree.rows(Gaps(), self._work), None)
             if first is not None and first.key == APPLIED_KEY:
@@ -176,7 +176,7 @@ class _Merge:
                 keys.update(one.key for one in envelopes if one.not_after_ms >= now_ms)
         return keys
 
-    def _read_copy(self, copy: _DatabaseCopy, rows: SalvageDatabase, older: SalvageDatabase) -> bool:
+    def _read_database_copy(self, copy: _DatabaseCopy, rows: SalvageDatabase, older: SalvageDatabase) -> bool:
         """Read a database copy into `rows`, and fill its lost key ranges from `older`. Returns whether the result
         matches the copy's stored checksum of all rows."""
         for row in copy.tree.rows(rows.gaps, self._work):
@@ -186,7 +186,7 @@ class _Merge:
             # The checksum is wrong although no row is missing, so some page is outdated, as after a lost write.
             if not rows.gaps:
                 rows.gaps.add(ALL_ROWS)
-            _fill_gaps_from_older(rows, older)
+            _fill_gaps_from_older_copy(rows, older)
         if rows.set_hash != copy.set_hash and copy is self._copies[-1]:
             self._add_rows_from_outdated_pages(rows)
         if is_intact := rows.set_hash == copy.set_hash:
@@ -205,7 +205,7 @@ class _Merge:
             rows.delete_prefixes(SCRATCH_PREFIX)
 
 
-def _fill_gaps_from_older(rows: SalvageDatabase, older: SalvageDatabase) -> None:
+def _fill_gaps_from_older_copy(rows: SalvageDatabase, older: SalvageDatabase) -> None:
     """Fill the lost key ranges of `rows` with the rows of an older database copy."""
     unknown = _untrusted_ranges(older, rows.gaps) if older.position == rows.position else Gaps([ALL_ROWS])
     if space_key(DEFAULT_SPACE) in rows.gaps:

@@ -32,7 +32,7 @@ from metaraft.rows.named_keys import find_named_key, named_key_row_key
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, kind_prefix, object_key_of
 from metaraft.rows.version_ids import version_id_index_key
 from metaraft.state.counters import Counters
-from metaraft.state.objects import invalid_part
+from metaraft.state.objects import invalid_part_reason
 
 LOST_AND_FOUND_OWNER = "lost+found"
 """The owner id of possibly outdated object versions that a salvage has moved to a lost-and-found bucket. No account has
@@ -145,7 +145,7 @@ def _has_encryption_key(rows: SalvageDatabase, stored: Version | Upload) -> bool
     if wrapped is None or named_key_row_key(wrapped.name) not in rows.gaps:
         return True
     key = find_named_key(rows, wrapped.name)
-    return key is not None and key.wrapping_version(wrapped) is not None
+    return key is not None and key.version_that_wrapped_key(wrapped) is not None
 
 
 def _has_content(rows: SalvageDatabase, version: Version) -> bool:
@@ -170,7 +170,7 @@ def _part_size(rows: SalvageDatabase, upload_id: bytes, number: int) -> int | No
     if rows.get(schema.part_key(DEFAULT_SPACE, upload_id, number, Kind.PART_CHUNKS)) is None:
         return None
     part = find_part(rows, DEFAULT_SPACE, upload_id, number)
-    return part.size if part and invalid_part(part) is None and _has_stripe_rows(rows, part) else None
+    return part.size if part and invalid_part_reason(part) is None and _has_stripe_rows(rows, part) else None
 
 
 def _has_stripe_rows(rows: SalvageDatabase, part: Part) -> bool:

@@ -19,7 +19,7 @@ from metaraft.recovery.salvage.objects import (
     remove_possibly_outdated_versions,
 )
 from metaraft.recovery.salvage.replay import skip_revisions
-from metaraft.recovery.salvage.rules import LossHandling, kinds_with_handling
+from metaraft.recovery.salvage.rules import LossHandling, row_kinds_with_loss_handling
 from metaraft.recovery.salvage.snapshots import repair_snapshots
 from metaraft.rows.lookups import decode_space, decode_version, read_cluster_state
 from metaraft.rows.schema import LEVEL, STATE_KEY, Kind, Space, disk_key, kind_prefix, space_key
@@ -58,7 +58,9 @@ def recreate_essential_rows(rows: SalvageDatabase, host: RecoveryHostInfo) -> No
 def make_consistent(rows: SalvageDatabase, host: RecoveryHostInfo, report: FindingReporter) -> None:
     """Turn incomplete salvaged rows into a consistent database, and report what was lost or blocked.
     `recreate_essential_rows` must have been called first."""
-    for kind in kinds_with_handling(LossHandling.DROPPED) | kinds_with_handling(LossHandling.INDEXED) - {
+    for kind in row_kinds_with_loss_handling(LossHandling.DROPPED) | row_kinds_with_loss_handling(
+        LossHandling.INDEXED
+    ) - {
         Kind.NAME,
         Kind.USER_ID,
     }:

@@ -24,7 +24,7 @@ from metaraft.rebuild.logs import LogPosition
 from metaraft.recovery.salvage.draft import SalvageDatabase
 from metaraft.recovery.salvage.footprints import CommandAffectedRanges, is_background_work
 from metaraft.recovery.salvage.gaps import prefix_range, single_key_range
-from metaraft.recovery.salvage.rules import LossHandling, kinds_with_handling
+from metaraft.recovery.salvage.rules import LossHandling, row_kinds_with_loss_handling
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_space
 from metaraft.rows.schema import STATE_KEY, Kind, Space, kind_prefix, space_key, version_key, versions_prefix
@@ -34,7 +34,7 @@ REVISIONS_SKIPPED = 1 << 36
 """How far a salvage advances the revision counter, so that it reuses no revision of the old cluster. It is more than
 any log contains, and less than the jump of a restore."""
 
-_BOOKKEEPING_KINDS = kinds_with_handling(LossHandling.COUNTED)
+_BOOKKEEPING_KINDS = row_kinds_with_loss_handling(LossHandling.COUNTED)
 _USAGE_KINDS = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.SAVING, Kind.KEPT)
 _LARGE_SUM = encode_row(Usage(1 << 60, 1 << 60))
 
@@ -121,11 +121,11 @@ class _GapTrackingMachine(Machine):
         self._draft, self._watched, self._repeated = rows, _GapTrackingRows(rows), repeated
         super().__init__(self._watched)
 
-    def _execute(self, envelope: Envelope) -> tuple[Result, bool]:
+    def _execute_command(self, envelope: Envelope) -> tuple[Result, bool]:
         self._counters.flush()
         self._watched.kinds_read_in_gaps, self._watched.previous_values = set(), {}
         try:
-            result, keep = super()._execute(envelope)
+            result, keep = super()._execute_command(envelope)
             self._counters.flush()
         except (AssertionError, LookupError):  # the command needs a lost row
             self._watched.undo()

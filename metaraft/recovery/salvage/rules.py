@@ -133,5 +133,5 @@ LOSS_RULES: dict[Kind, LossRule] = {
 }
 
 
-def kinds_with_handling(loss: LossHandling) -> frozenset[Kind]:
+def row_kinds_with_loss_handling(loss: LossHandling) -> frozenset[Kind]:
     return frozenset(kind for kind, rule in LOSS_RULES.items() if rule.loss is loss)

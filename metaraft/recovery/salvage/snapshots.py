@@ -13,12 +13,12 @@ from metaraft.recovery.salvage.findings import FindingReporter, LossFinding
 from metaraft.recovery.salvage.gaps import prefix_range
 from metaraft.recovery.salvage.objects import new_delete_marker
 from metaraft.rows.bucket_snapshots import versions as past
-from metaraft.rows.bucket_snapshots.snapshots import snapshot_label_key, snapshot_span, snapshots_of
-from metaraft.rows.bucket_snapshots.timeline import HistoryEra, timeline_of
+from metaraft.rows.bucket_snapshots.snapshots import snapshot_label_key, snapshot_range_with_version, snapshots_of
+from metaraft.rows.bucket_snapshots.timeline import HistoryEra, read_bucket_timeline
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES
 from metaraft.rows.lookups import decode_version
 from metaraft.rows.schema import Kind, kind_prefix, version_key
-from metaraft.state.bucket_snapshots.history import extend_trim_range, put_timeline
+from metaraft.state.bucket_snapshots.history import extend_revision_range_to_trim, put_history_timeline
 from metaraft.state.counters import Counters
 
 _KINDS = (Kind.VERSION, Kind.PAST)
@@ -30,11 +30,11 @@ def repair_snapshots(rows: SalvageDatabase, counters: Counters, bucket: Bucket, 
     snapshots = snapshots_of(rows, bucket)
     revisions = [one.revision for one in snapshots]
     if bucket.versioning != "off" and (snapshots or bucket.history_ms):
-        _hide_outdated_in_snapshots(rows, counters, bucket)
+        _hide_outdated_snapshot_versions(rows, counters, bucket)
     for one in snapshots:
         rows.store(snapshot_label_key(bucket, one.label), one.revision)
     has_rows = _rebuild_snapshot_indexes(rows, counters, bucket, revisions)
-    timeline = replace(timeline_of(rows, bucket), snapshots=len(snapshots), pins=())
+    timeline = replace(read_bucket_timeline(rows, bucket), snapshots=len(snapshots), pins=())
     revision, date_ms, ticks = (
         counters.next_revision(bucket.space),
         counters.state.date_ms,
@@ -47,11 +47,13 @@ def repair_snapshots(rows: SalvageDatabase, counters: Counters, bucket: Bucket, 
         rows.delete_prefixes(ticks)
         timeline = replace(timeline, eras=(HistoryEra(revision, date_ms),), floor=revision, latest_ms=date_ms)
         report(LossFinding("the history of past states", bucket.name))
-    put_timeline(counters, bucket, extend_trim_range(timeline, 0, has_rows * (timeline.floor or revision)))
+    put_history_timeline(
+        counters, bucket, extend_revision_range_to_trim(timeline, 0, has_rows * (timeline.floor or revision))
+    )
     return replace(bucket, snapshot=max(revisions, default=0))
 
 
-def _hide_outdated_in_snapshots(rows: SalvageDatabase, counters: Counters, bucket: Bucket) -> None:
+def _hide_outdated_snapshot_versions(rows: SalvageDatabase, counters: Counters, bucket: Bucket) -> None:
     """Wherever a version may be lost, insert a delete marker directly after the preceding version, so that no snapshot
     shows that older version instead."""
     merged = heapq.merge(
@@ -82,11 +84,11 @@ def _rebuild_snapshot_indexes(rows: SalvageDatabase, counters: Counters, bucket:
     """Rebuild the index rows and usage counters of the object versions that a bucket keeps for its snapshots and
     history. Returns whether the bucket has any such rows."""
     for key, _ in rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.PREVIOUS)):
-        rows.put(past.ended_index_key(bucket, key, int.from_bytes(key[-REVISION_BYTES:])), key)
+        rows.put(past.end_revision_index_key(bucket, key, int.from_bytes(key[-REVISION_BYTES:])), key)
     for key, value in rows.scan_prefixes(bucket_rows_prefix(bucket, Kind.PAST)):
         version = decode_version(value)
-        rows.put(past.ended_index_prefix(bucket, version.ended), key)
+        rows.put(past.end_revision_index_prefix(bucket, version.ended), key)
         if not isinstance(version.body, DeleteMarker):
-            for span in {(), snapshot_span(snapshots, version.revision, version.ended) or ()}:
+            for span in {(), snapshot_range_with_version(snapshots, version.revision, version.ended) or ()}:
                 counters.add_to_usage_row(past.preserved_usage_key(bucket, *span), version.size, 1)
     return rows.first(*prefix_range(bucket_rows_prefix(bucket, Kind.ENDED))) is not None

@@ -25,7 +25,7 @@ class KeyComparison(NamedTuple):
         return self.old is not None or self.new is not None
 
 
-def compare_views(
+def compare_bucket_views(
     old: BucketView, new: BucketView, prefix: bytes, after: bytes, *, for_restore: bool = False
 ) -> Iterator[KeyComparison]:
     """Compare two views of a bucket, and yield a result for each key that has `prefix` and sorts after `after`.
@@ -69,7 +69,7 @@ def is_same_object(one: Version, other: Version) -> bool:
     fields = ("size", "etag", "content_type", "headers", "user_metadata")
     if any(getattr(one, name) != getattr(other, name) for name in fields):
         return False
-    if _need_different_keys(one.encryption, other.encryption):
+    if _need_different_encryption_keys(one.encryption, other.encryption):
         return False
     # Equal ETags do not prove equal content, because an MD5 collision can be crafted. So the checksums are compared
     # too.
@@ -77,11 +77,11 @@ def is_same_object(one: Version, other: Version) -> bool:
     return all(first == second for first, second in pairs if first.type == second.type)
 
 
-def _need_different_keys(one: Encryption | None, other: Encryption | None) -> bool:
+def _need_different_encryption_keys(one: Encryption | None, other: Encryption | None) -> bool:
     """Return whether two versions need different encryption keys. Copying an object onto itself can change the key and
     keep the ETag.
 
-    The case of an unencrypted version and a version under a named key is left to `compare_views`.
+    The case of an unencrypted version and a version under a named key is left to `compare_bucket_views`.
     """
     if one is None or other is None:
         either = one or other

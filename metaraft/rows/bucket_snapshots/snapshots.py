@@ -7,7 +7,11 @@ import msgspec
 from metaraft.protocol.bucket_snapshots import LABEL_PATTERN, Snapshot
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, first_attribute_change_after, revision_from_row_key
+from metaraft.rows.bucket_snapshots.versions import (
+    REVISION_BYTES,
+    first_attribute_change_after_revision,
+    revision_from_row_key,
+)
 from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, prefix_range_end
 
 _decode_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
@@ -46,7 +50,7 @@ def snapshots_of(rows: Reader, bucket: Bucket) -> list[Snapshot]:
     return [_decode_snapshot(value) for _, value in rows.scan(start, prefix_range_end(start))]
 
 
-def oldest_snapshot_since(rows: Reader, bucket: Bucket, revision: int) -> int:
+def oldest_snapshot_since_revision(rows: Reader, bucket: Bucket, revision: int) -> int:
     """Return the revision of the oldest snapshot taken at or after `revision`.
 
     `revision` must be older than the bucket's newest snapshot.
@@ -56,7 +60,7 @@ def oldest_snapshot_since(rows: Reader, bucket: Bucket, revision: int) -> int:
     return int.from_bytes(row[0][-REVISION_BYTES:])
 
 
-def snapshot_span(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] | None:
+def snapshot_range_with_version(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] | None:
     """Return the newest and the oldest snapshot that contain a version which existed from `revision` until `ended`, or
     None if no snapshot does.
 
@@ -70,8 +74,8 @@ def is_needed_by_snapshot(rows: Reader, snapshots: list[int], row_key: bytes, en
     """Return whether any snapshot needs a preserved row (PAST or `PREVIOUS`). `ended` is the revision that wrote the
     row."""
     version_row = row_key if row_key[0] == Kind.PAST else row_key[:-REVISION_BYTES]
-    span = snapshot_span(snapshots, revision_from_row_key(version_row), ended)
+    span = snapshot_range_with_version(snapshots, revision_from_row_key(version_row), ended)
     if span is None or row_key[0] == Kind.PAST:
         return span is not None
-    first = first_attribute_change_after(rows, version_row, span[0])
+    first = first_attribute_change_after_revision(rows, version_row, span[0])
     return first is not None and first[0] == row_key

@@ -89,19 +89,19 @@ def timeline_key(bucket: Bucket) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TIMELINE)
 
 
-def timeline_of(rows: Reader, bucket: Bucket) -> Timeline:
+def read_bucket_timeline(rows: Reader, bucket: Bucket) -> Timeline:
     """Return the timeline of a bucket, or an empty timeline if the bucket has no such row."""
     row = rows.get(timeline_key(bucket))
     return Timeline() if row is None else decode_timeline(row)
 
 
-def tick_key(bucket: Bucket, era: HistoryEra, time_ms: int) -> bytes:
+def time_index_key(bucket: Bucket, era: HistoryEra, time_ms: int) -> bytes:
     """Return the key of a TICK row, which maps a time to a revision. These keys sort in the order of the revisions in
     their rows."""
-    return _era_ticks_prefix(bucket, era) + time_ms.to_bytes(_TIME_BYTES)
+    return _era_time_index_prefix(bucket, era) + time_ms.to_bytes(_TIME_BYTES)
 
 
-def _era_ticks_prefix(bucket: Bucket, era: HistoryEra) -> bytes:
+def _era_time_index_prefix(bucket: Bucket, era: HistoryEra) -> bytes:
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TICK) + era.revision.to_bytes(8)
 
 
@@ -116,7 +116,9 @@ def read_state_and_revision(rows: Reader, space: int) -> tuple[State, int]:
     return _decode_state(state), _decode_space(row).revision
 
 
-def revision_at(rows: Reader, bucket: Bucket, point: Point, current: tuple[State, int] | None = None) -> int | Failed:
+def revision_at_snapshot_or_time(
+    rows: Reader, bucket: Bucket, point: Point, current: tuple[State, int] | None = None
+) -> int | Failed:
     """Return the revision of a bucket that a snapshot or a point in time refers to.
 
     A command passes the cluster state and the newest revision from its counters as `current`.
@@ -137,7 +139,7 @@ def revision_at(rows: Reader, bucket: Bucket, point: Point, current: tuple[State
 
 
 def _resolve_history_time(rows: Reader, bucket: Bucket, time_ms: int, state: State, revision: int) -> int | Failed:
-    timeline = timeline_of(rows, bucket)
+    timeline = read_bucket_timeline(rows, bucket)
     oldest_ms = oldest_history_time(bucket, timeline, state)
     if oldest_ms is None:
         return refused("OutsideHistory", f"the bucket {bucket.name!r} keeps no history, so it has no state at a time")
@@ -173,7 +175,8 @@ def find_revision_at_time(
     eras = timeline.eras
     era_index = sum(era.since_ms <= time_ms for era in eras) - 1
     tick = rows.first(
-        tick_key(bucket, eras[era_index], time_ms + 1), prefix_range_end(_era_ticks_prefix(bucket, eras[era_index]))
+        time_index_key(bucket, eras[era_index], time_ms + 1),
+        prefix_range_end(_era_time_index_prefix(bucket, eras[era_index])),
     )
     if era_index == len(eras) - 1:
         return revision if tick is None else decode_tick(tick[1]), True

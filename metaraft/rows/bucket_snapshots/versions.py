@@ -40,7 +40,7 @@ _ENDED_FIELD_INDEX = Version.__struct_fields__.index("ended")
 _PAST_PREFIX, _ATTRIBUTES_PREFIX = kind_prefix(Kind.PAST), kind_prefix(Kind.PREVIOUS)
 
 
-def must_preserve(bucket: Bucket, revision: int) -> bool:
+def must_preserve_version(bucket: Bucket, revision: int) -> bool:
     """Return whether a snapshot or the history needs the version with this revision, so that it must be preserved if it
     is removed now."""
     return revision < bucket.snapshot or bucket.history_ms > 0
@@ -80,7 +80,9 @@ def previous_attributes_key(version_row: bytes, changed: int) -> bytes:
     return _ATTRIBUTES_PREFIX + version_row[1:] + changed.to_bytes(REVISION_BYTES)
 
 
-def first_attribute_change_after(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
+def first_attribute_change_after_revision(
+    rows: Reader, version_row: bytes, revision: int
+) -> tuple[bytes, bytes] | None:
     """Return the row with the tags, ACL and lock that a version had before they first changed after `revision`, or None
     if they have not changed."""
     return rows.first(
@@ -88,12 +90,12 @@ def first_attribute_change_after(rows: Reader, version_row: bytes, revision: int
     )
 
 
-def version_as_of(rows: Reader, version_row: bytes, version: Version, revision: int) -> Version:
+def version_as_of_revision(rows: Reader, version_row: bytes, version: Version, revision: int) -> Version:
     """Return `version` with the tags, ACL and lock that it had at `revision`.
 
     A snapshot or the history must cover that revision.
     """
-    row = first_attribute_change_after(rows, version_row, revision)
+    row = first_attribute_change_after_revision(rows, version_row, revision)
     if row is None:
         return version
     attributes = _decode_previous_attributes(row[1])
@@ -106,20 +108,20 @@ def head_revisions_row_key(versions: bytes) -> bytes:
     return version_key(versions, 0)
 
 
-def find_preserved_current_and_null(rows: Reader, versions: bytes, revision: int) -> HeadRevisions | None:
+def find_preserved_head_revisions(rows: Reader, versions: bytes, revision: int) -> HeadRevisions | None:
     """Return the current and the null version (`HeadRevisions`) that a key had at `revision`, if a later change has
     preserved them. Otherwise return None."""
-    row = first_attribute_change_after(rows, head_revisions_row_key(versions), revision)
+    row = first_attribute_change_after_revision(rows, head_revisions_row_key(versions), revision)
     return None if row is None else _decode_heads(row[1])
 
 
-def ended_index_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
+def end_revision_index_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
     """Return the key of the index (ENDED) row that finds the preserved row `row_key` by the revision that wrote it."""
     has_heads = row_key[0] == Kind.PREVIOUS and revision_from_row_key(row_key[:-REVISION_BYTES]) == 0
-    return ended_index_prefix(bucket, revision) + (b"\x00" if has_heads else b"")
+    return end_revision_index_prefix(bucket, revision) + (b"\x00" if has_heads else b"")
 
 
-def ended_index_prefix(bucket: Bucket, revision: int) -> bytes:
+def end_revision_index_prefix(bucket: Bucket, revision: int) -> bytes:
     """Return the lowest key of the ENDED rows of a revision, which index the rows that this revision preserved."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 

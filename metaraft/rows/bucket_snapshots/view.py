@@ -14,17 +14,17 @@ from typing import NamedTuple
 
 import msgspec
 
-from metaraft.protocol.bucket_snapshots import alias_of, parse_alias
+from metaraft.protocol.bucket_snapshots import bucket_alias_for_past_state, parse_alias
 from metaraft.protocol.model import Bucket, Version, VersionSelector
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.bucket_snapshots.timeline import revision_at
+from metaraft.rows.bucket_snapshots.timeline import revision_at_snapshot_or_time
 from metaraft.rows.bucket_snapshots.versions import (
     REVISION_BYTES,
     decode_end_revision,
-    find_preserved_current_and_null,
+    find_preserved_head_revisions,
     preserved_version_key,
     revision_from_row_key,
-    version_as_of,
+    version_as_of_revision,
 )
 from metaraft.rows.lookups import decode_bucket, no_such_bucket_error
 from metaraft.rows.schema import (
@@ -40,7 +40,7 @@ from metaraft.rows.schema import (
     versions_prefix,
     versions_range_end,
 )
-from metaraft.rows.version_ids import candidate_revisions
+from metaraft.rows.version_ids import candidate_revisions_of_version
 
 type Row = tuple[bytes, bytes]
 
@@ -132,7 +132,7 @@ class BucketView:
 
         If the key had no version, the result is 0 or later than the view's revision.
         """
-        if (heads := find_preserved_current_and_null(self.rows, versions, self.revision)) is not None:
+        if (heads := find_preserved_head_revisions(self.rows, versions, self.revision)) is not None:
             return heads.current
         live = self.rows.first(versions, versions_range_end(versions))
         return 0 if live is None else revision_from_row_key(live[0])
@@ -142,7 +142,7 @@ class BucketView:
         revision."""
         if which.revision is None:
             return self._null_version_row(key)
-        for revision in candidate_revisions(self.rows, self._versions_prefix(key), which):
+        for revision in candidate_revisions_of_version(self.rows, self._versions_prefix(key), which):
             if (row := self._row_at_revision(key, revision)) is not None:
                 version = _decode_version(row[1])
                 if which.matches(revision, version.null, version.stored_id):
@@ -152,7 +152,11 @@ class BucketView:
     def decode_version(self, row: Row) -> Version:
         """Decode the version in a row, with the tags, ACL and lock that it had at the view's revision."""
         version = _decode_version(row[1])
-        return version_as_of(self.rows, row[0], version, self.revision) if self.has_previous_attributes else version
+        return (
+            version_as_of_revision(self.rows, row[0], version, self.revision)
+            if self.has_previous_attributes
+            else version
+        )
 
     @cached_property
     def has_previous_attributes(self) -> bool:
@@ -183,7 +187,7 @@ class BucketView:
         versions = self._versions_prefix(key)
         if (
             self._past is not None
-            and (heads := find_preserved_current_and_null(self.rows, versions, self.revision)) is not None
+            and (heads := find_preserved_head_revisions(self.rows, versions, self.revision)) is not None
         ):
             return self._row_at_revision(key, heads.null)
         if (named := self.rows.get(null_version_key(self.bucket.space, self.bucket.bucket_id, key))) is not None:
@@ -196,7 +200,9 @@ class BucketView:
         )
 
 
-def view_of_alias(rows: Reader, space: int, name: str, current: tuple[State, int] | None = None) -> BucketView | Failed:
+def bucket_view_of_alias(
+    rows: Reader, space: int, name: str, current: tuple[State, int] | None = None
+) -> BucketView | Failed:
     """Return the view of the snapshot or point in time that the bucket alias `name` refers to.
 
     Call this only if no bucket has that name. A command passes the cluster state and the newest revision as `current`.
@@ -206,9 +212,9 @@ def view_of_alias(rows: Reader, space: int, name: str, current: tuple[State, int
     """
     parsed = parse_alias(name)
     row = None if parsed is None else rows.get(bucket_key(space, parsed[0]))
-    if parsed is None or row is None or alias_of(bucket := decode_bucket(row), parsed[1]) != name:
+    if parsed is None or row is None or bucket_alias_for_past_state(bucket := decode_bucket(row), parsed[1]) != name:
         return no_such_bucket_error(name)
-    revision = revision_at(rows, bucket, parsed[1], current)
+    revision = revision_at_snapshot_or_time(rows, bucket, parsed[1], current)
     if isinstance(revision, Failed):
         gone = "its snapshot does not exist" if parsed[1].revision else "its time is outside the bucket's history"
         return refused("NoSuchBucket", f"the alias {name!r} names no bucket: {gone}")

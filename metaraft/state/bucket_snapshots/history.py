@@ -13,9 +13,9 @@ from metaraft.rows.bucket_snapshots.timeline import (
     Timeline,
     find_revision_at_time,
     oldest_history_time,
-    tick_key,
+    read_bucket_timeline,
+    time_index_key,
     timeline_key,
-    timeline_of,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.state.counters import Counters
@@ -25,7 +25,7 @@ ERAS_MAX = 16
 era starts each time it is. Beyond this limit, the oldest part of the history is dropped."""
 
 
-def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
+def set_history_period(counters: Counters, bucket: Bucket, command: SetHistory) -> Result:
     """Set the length of a bucket's history period, or disable the history.
 
     A newly enabled history starts now. Extending the period does not bring back times that have already expired.
@@ -34,15 +34,15 @@ def set_history(counters: Counters, bucket: Bucket, command: SetHistory) -> Resu
         return refused("InvalidArgument", f"a history lasts at most {HISTORY_MS_MAX // 86_400_000} days")
     if command.history_ms == bucket.history_ms:
         return Done(counters.revision(bucket.space))
-    if not command.history_ms and any(not pin.revision for pin in timeline_of(counters.rows, bucket).pins):
+    if not command.history_ms and any(not pin.revision for pin in read_bucket_timeline(counters.rows, bucket).pins):
         return refused("JobConflict", "a running job reads the history; wait for it or cancel it")
     revision, date_ms = counters.next_revision(bucket.space), counters.state.date_ms
-    timeline = expire_history(counters, bucket, timeline_of(counters.rows, bucket))
+    timeline = expire_history(counters, bucket, read_bucket_timeline(counters.rows, bucket))
     if not command.history_ms:
         timeline = replace(_advance_history_start(timeline, revision), eras=(), floor=0, latest_ms=0)
     elif not bucket.history_ms:
         timeline = replace(timeline, eras=(HistoryEra(revision, date_ms),), floor=revision, latest_ms=date_ms)
-    put_timeline(counters, bucket, timeline)
+    put_history_timeline(counters, bucket, timeline)
     counters.put_bucket(replace(bucket, history_ms=command.history_ms))
     return Done(revision)
 
@@ -53,12 +53,14 @@ def record_change_time(counters: Counters, bucket: Bucket, revision: int) -> Non
 
     If the clock has gone back slightly, the change gets the latest time recorded so far.
     """
-    timeline = _start_era_if_clock_set_back(timeline_of(counters.rows, bucket), counters.state.date_ms, revision - 1)
+    timeline = _start_era_if_clock_set_back(
+        read_bucket_timeline(counters.rows, bucket), counters.state.date_ms, revision - 1
+    )
     time_ms = max(timeline.latest_ms, counters.state.date_ms)
-    key = tick_key(bucket, timeline.eras[-1], time_ms)
+    key = time_index_key(bucket, timeline.eras[-1], time_ms)
     if counters.rows.get(key) is None:
         counters.rows.insert(key, encode_row(revision - 1))
-        put_timeline(counters, bucket, replace(timeline, latest_ms=time_ms))
+        put_history_timeline(counters, bucket, replace(timeline, latest_ms=time_ms))
 
 
 def expire_history(counters: Counters, bucket: Bucket, timeline: Timeline) -> Timeline:
@@ -90,10 +92,10 @@ def _start_era_if_clock_set_back(timeline: Timeline, date_ms: int, revision: int
 
 
 def _advance_history_start(timeline: Timeline, floor: int) -> Timeline:
-    return replace(extend_trim_range(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
+    return replace(extend_revision_range_to_trim(timeline, timeline.floor, floor), floor=max(timeline.floor, floor))
 
 
-def extend_trim_range(timeline: Timeline, after: int, through: int) -> Timeline:
+def extend_revision_range_to_trim(timeline: Timeline, after: int, through: int) -> Timeline:
     """Return the timeline with the revisions (after, through] added to `sweep`, the range that the cleanup of preserved
     rows still has to examine. The cleanup then checks the versions that were overwritten or deleted in these revisions.
     """
@@ -103,7 +105,7 @@ def extend_trim_range(timeline: Timeline, after: int, through: int) -> Timeline:
     return replace(timeline, sweep=(min(begun[0], after), max(begun[1], through)))
 
 
-def put_timeline(counters: Counters, bucket: Bucket, timeline: Timeline) -> None:
+def put_history_timeline(counters: Counters, bucket: Bucket, timeline: Timeline) -> None:
     """Write a bucket's `Timeline`, which is the state of its history and snapshot schedules. An empty timeline has no
     row."""
     if timeline != Timeline():

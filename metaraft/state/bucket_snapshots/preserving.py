@@ -4,13 +4,13 @@ I/O."""
 from msgspec.structs import replace
 
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
-from metaraft.rows.bucket_snapshots.snapshots import oldest_snapshot_since
+from metaraft.rows.bucket_snapshots.snapshots import oldest_snapshot_since_revision
 from metaraft.rows.bucket_snapshots.versions import (
     HeadRevisions,
     PreviousAttributes,
-    ended_index_key,
-    ended_index_prefix,
-    first_attribute_change_after,
+    end_revision_index_key,
+    end_revision_index_prefix,
+    first_attribute_change_after_revision,
     head_revisions_row_key,
     preserved_usage_key,
     preserved_version_key,
@@ -23,16 +23,18 @@ from metaraft.state.conversion import start_version_conversion
 from metaraft.state.counters import Counters
 
 
-def preserve_version(counters: Counters, bucket: Bucket, version_row: bytes, version: Version, ended: int) -> None:
+def preserve_version_for_snapshots(
+    counters: Counters, bucket: Bucket, version_row: bytes, version: Version, ended: int
+) -> None:
     """Preserve a version for snapshots and the history, by writing its PAST row.
 
     `ended` is the revision of the mutation that has deleted the version's VERSION row.
     """
     rows, row_key = counters.rows, preserved_version_key(version_row)
     rows.insert(row_key, encode_row(replace(version, ended=ended)))
-    rows.insert(ended_index_prefix(bucket, ended), row_key)
+    rows.insert(end_revision_index_prefix(bucket, ended), row_key)
     is_in_snapshot = version.revision < bucket.snapshot
-    span = (bucket.snapshot, oldest_snapshot_since(rows, bucket, version.revision)) if is_in_snapshot else None
+    span = (bucket.snapshot, oldest_snapshot_since_revision(rows, bucket, version.revision)) if is_in_snapshot else None
     update_preserved_usage(counters, bucket, version, span, 1)
     conversions = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
     # A running conversion of the bucket to new storage settings may not have reached this version yet, so convert the
@@ -41,19 +43,21 @@ def preserve_version(counters: Counters, bucket: Bucket, version_row: bytes, ver
         start_version_conversion(counters, bucket, row_key, version.revision)
 
 
-def preserve_attributes(counters: Counters, bucket: Bucket, version_row: bytes, old: Version, changed: int) -> None:
+def preserve_tags_acl_and_lock(
+    counters: Counters, bucket: Bucket, version_row: bytes, old: Version, changed: int
+) -> None:
     """Preserve the tags, ACL and lock that a version had before the revision `changed`, if a snapshot or the history
     needs them."""
     if bucket.history_ms:
         record_change_time(counters, bucket, changed)
     elif (
         old.revision > bucket.snapshot
-        or first_attribute_change_after(counters.rows, version_row, bucket.snapshot) is not None
+        or first_attribute_change_after_revision(counters.rows, version_row, bucket.snapshot) is not None
     ):
         return
     row_key = previous_attributes_key(version_row, changed)
     counters.rows.insert(row_key, encode_row(PreviousAttributes(old.tags, old.acl, old.lock)))
-    counters.rows.insert(ended_index_prefix(bucket, changed), row_key)
+    counters.rows.insert(end_revision_index_prefix(bucket, changed), row_key)
 
 
 def preserve_current_and_null_revisions(
@@ -62,10 +66,10 @@ def preserve_current_and_null_revisions(
     """Preserve which versions of a key were its current and its null version (its `HeadRevisions`) before the revision
     `changed`, if a snapshot or the history needs that."""
     rows, version_row = counters.rows, head_revisions_row_key(versions)
-    if bucket.history_ms or first_attribute_change_after(rows, version_row, bucket.snapshot) is None:
+    if bucket.history_ms or first_attribute_change_after_revision(rows, version_row, bucket.snapshot) is None:
         row_key = previous_attributes_key(version_row, changed)
         rows.insert(row_key, encode_row(heads))
-        rows.insert(ended_index_key(bucket, row_key, changed), row_key)
+        rows.insert(end_revision_index_key(bucket, row_key, changed), row_key)
 
 
 def update_preserved_usage(

@@ -26,11 +26,11 @@ from metaraft.rows.bucket_snapshots.snapshots import (
     snapshot_label_key,
     snapshots_of,
 )
-from metaraft.rows.bucket_snapshots.timeline import ScheduleState, datetime_from_ms, timeline_of
+from metaraft.rows.bucket_snapshots.timeline import ScheduleState, datetime_from_ms, read_bucket_timeline
 from metaraft.rows.bucket_snapshots.versions import REVISION_BYTES, decode_usage, preserved_usage_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, bucket_key, prefix_range_end
-from metaraft.state.bucket_snapshots.history import extend_trim_range, put_timeline
+from metaraft.state.bucket_snapshots.history import extend_revision_range_to_trim, put_history_timeline
 from metaraft.state.counters import Counters
 
 SNAPSHOT_REMOVALS_MAX = 8
@@ -59,7 +59,7 @@ def take_snapshot(counters: Counters, bucket: Bucket, label: str) -> SnapshotAdd
 
     Returns the error TooManySnapshots if the bucket has reached its limit.
     """
-    schedules = [one.schedule for one in timeline_of(counters.rows, bucket).schedules]
+    schedules = [one.schedule for one in read_bucket_timeline(counters.rows, bucket).schedules]
     return _check_snapshot_limit(counters, bucket, schedules, 1) or SnapshotAdded(
         _write_snapshot(counters, bucket, label, 0)
     )
@@ -70,13 +70,13 @@ def remove_snapshot(counters: Counters, bucket: Bucket, command: RemoveSnapshot)
     snapshot = find_snapshot_by_label(counters.rows, bucket, command.label)
     if isinstance(snapshot, Failed):
         return snapshot
-    if _is_pinned_by_job(counters, bucket, snapshot):
+    if _is_snapshot_pinned_by_job(counters, bucket, snapshot):
         return refused("JobConflict", f"a running job reads the snapshot {snapshot.label!r}; wait for it or cancel it")
     return Done(_delete_snapshot(counters, bucket, snapshot))
 
 
-def _is_pinned_by_job(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> bool:
-    return any(pin.revision == snapshot.revision for pin in timeline_of(counters.rows, bucket).pins)
+def _is_snapshot_pinned_by_job(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> bool:
+    return any(pin.revision == snapshot.revision for pin in read_bucket_timeline(counters.rows, bucket).pins)
 
 
 def _check_snapshot_limit(counters: Counters, bucket: Bucket, schedules: list[Schedule], more: int) -> Failed | None:
@@ -100,8 +100,8 @@ def _write_snapshot(counters: Counters, bucket: Bucket, label: str, every_ms: in
     snapshot = Snapshot(label, revision, counters.state.date_ms, usage, every_ms)
     rows.insert(snapshot_key(bucket, revision), encode_row(snapshot))
     rows.insert(snapshot_label_key(bucket, label), encode_row(revision))
-    timeline = timeline_of(rows, bucket)
-    put_timeline(counters, bucket, replace(timeline, snapshots=timeline.snapshots + 1))
+    timeline = read_bucket_timeline(rows, bucket)
+    put_history_timeline(counters, bucket, replace(timeline, snapshots=timeline.snapshots + 1))
     counters.put_bucket(replace(bucket, snapshot=revision))
     return snapshot
 
@@ -115,11 +115,11 @@ def _delete_snapshot(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> 
     older = max((one for one in others if one < snapshot.revision), default=0)
     newer = [one for one in others if one > snapshot.revision]
     _reassign_snapshot_usage(counters, bucket, snapshot.revision, older, newer)
-    timeline, through = timeline_of(rows, bucket), newer[0] if newer else revision
-    timeline = extend_trim_range(
+    timeline, through = read_bucket_timeline(rows, bucket), newer[0] if newer else revision
+    timeline = extend_revision_range_to_trim(
         timeline, snapshot.revision, min(through, timeline.floor) if timeline.eras else through
     )
-    put_timeline(counters, bucket, replace(timeline, snapshots=len(others)))
+    put_history_timeline(counters, bucket, replace(timeline, snapshots=len(others)))
     counters.put_bucket(replace(bucket, snapshot=max(others, default=0)))
     return revision
 
@@ -141,13 +141,13 @@ def _reassign_snapshot_usage(counters: Counters, bucket: Bucket, removed: int, o
 # ---- schedules
 
 
-def set_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> Result:
+def set_snapshot_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> Result:
     """Replace the snapshot schedules of a bucket. A schedule whose period is unchanged keeps its existing snapshots."""
     schedules = sorted(command.schedules, key=lambda one: one.every_ms)
-    timeline = timeline_of(counters.rows, bucket)
+    timeline = read_bucket_timeline(counters.rows, bucket)
     if schedules == [one.schedule for one in timeline.schedules]:
         return Done(counters.revision(bucket.space))
-    failed = _check_schedules(schedules) or (
+    failed = _validate_snapshot_schedules(schedules) or (
         _check_snapshot_limit(counters, bucket, schedules, 0) if schedules else None
     )
     if failed is not None:
@@ -157,11 +157,11 @@ def set_schedules(counters: Counters, bucket: Bucket, command: SetSchedules) -> 
         replace(known[one.every_ms], schedule=one) if one.every_ms in known else ScheduleState(one, None, added_ms)
         for one in schedules
     )
-    put_timeline(counters, bucket, replace(timeline, schedules=scheduled))
+    put_history_timeline(counters, bucket, replace(timeline, schedules=scheduled))
     return Done(counters.next_revision(bucket.space))
 
 
-def _check_schedules(schedules: list[Schedule]) -> Failed | None:
+def _validate_snapshot_schedules(schedules: list[Schedule]) -> Failed | None:
     if len({one.every_ms for one in schedules}) != len(schedules) or len(schedules) > SCHEDULES_MAX:
         return refused("InvalidArgument", f"a bucket has at most {SCHEDULES_MAX} schedules, each with another period")
     if any(not 0 < one.every_ms <= HISTORY_MS_MAX or one.every_ms % 1000 or one.keep < 1 for one in schedules):
@@ -170,25 +170,25 @@ def _check_schedules(schedules: list[Schedule]) -> Failed | None:
     return None
 
 
-def run_due_schedules(counters: Counters, bucket: Bucket) -> Bucket:
+def take_due_scheduled_snapshots(counters: Counters, bucket: Bucket) -> Bucket:
     """Take a snapshot for each schedule that is due, and remove the snapshots beyond the number that the schedule
     keeps.
 
     A schedule takes only one snapshot, however many periods it has missed. Returns the updated bucket.
     """
     rows, date_ms = counters.rows, counters.state.date_ms
-    schedules = timeline_of(rows, bucket).schedules
+    schedules = read_bucket_timeline(rows, bucket).schedules
     due = [one.schedule for one in schedules if one.is_due(date_ms)]
     for schedule in due:
         _write_snapshot(counters, bucket, _scheduled_snapshot_label(counters, bucket, schedule), schedule.every_ms)
         bucket = reload_bucket(counters, bucket)
         for snapshot in _surplus_snapshots(snapshots_of(rows, bucket), schedule)[:SNAPSHOT_REMOVALS_MAX]:
-            if not _is_pinned_by_job(counters, bucket, snapshot):
+            if not _is_snapshot_pinned_by_job(counters, bucket, snapshot):
                 _delete_snapshot(counters, bucket, snapshot)
                 bucket = reload_bucket(counters, bucket)
     if due:
         schedules = tuple(replace(one, taken_ms=date_ms) if one.schedule in due else one for one in schedules)
-        put_timeline(counters, bucket, replace(timeline_of(rows, bucket), schedules=schedules))
+        put_history_timeline(counters, bucket, replace(read_bucket_timeline(rows, bucket), schedules=schedules))
     return bucket
 
 

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 from metaraft.protocol.commands.bucket_snapshots import EraseKey, MaintainSnapshots
 from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.results import Failed, KeyErased, Result, TrimDone, refused
-from metaraft.rows.bucket_snapshots.snapshots import is_needed_by_snapshot, snapshot_span, snapshots_of
-from metaraft.rows.bucket_snapshots.timeline import Timeline, decode_tick, oldest_time_index_entry, timeline_of
+from metaraft.rows.bucket_snapshots.snapshots import is_needed_by_snapshot, snapshot_range_with_version, snapshots_of
+from metaraft.rows.bucket_snapshots.timeline import Timeline, decode_tick, oldest_time_index_entry, read_bucket_timeline
 from metaraft.rows.bucket_snapshots.versions import (
     REVISION_BYTES,
-    ended_index_key,
-    ended_index_prefix,
+    end_revision_index_key,
+    end_revision_index_prefix,
     head_revisions_row_key,
     preserved_version_key,
     previous_attributes_key,
@@ -35,12 +35,12 @@ from metaraft.rows.schema import (
     version_key,
     versions_range_end,
 )
-from metaraft.state.bucket_snapshots.history import expire_history, put_timeline
+from metaraft.state.bucket_snapshots.history import expire_history, put_history_timeline
 from metaraft.state.bucket_snapshots.preserving import update_preserved_usage
-from metaraft.state.bucket_snapshots.snapshots import run_due_schedules
+from metaraft.state.bucket_snapshots.snapshots import take_due_scheduled_snapshots
 from metaraft.state.counters import Counters
-from metaraft.state.trash import add_trash
-from metaraft.state.versions import VersionRow, locate_object, release_version
+from metaraft.state.trash import write_trash_row
+from metaraft.state.versions import VersionRow, locate_object, release_deleted_version
 
 BATCH_ROWS = 250
 """The number of preserved rows that one command examines, and of expired time index (TICK) rows that it deletes. As for
@@ -53,11 +53,11 @@ def maintain_snapshots(counters: Counters, bucket: Bucket, _command: MaintainSna
     """Take the scheduled snapshots that are due, expire old history, and free one batch of preserved rows."""
     rows = counters.rows
     counters.next_revision(bucket.space)
-    bucket = run_due_schedules(counters, bucket)
+    bucket = take_due_scheduled_snapshots(counters, bucket)
     timeline = _delete_unneeded_rows_batch(
-        counters, bucket, expire_history(counters, bucket, timeline_of(rows, bucket))
+        counters, bucket, expire_history(counters, bucket, read_bucket_timeline(rows, bucket))
     )
-    put_timeline(counters, bucket, timeline)
+    put_history_timeline(counters, bucket, timeline)
     return TrimDone(more=timeline.sweep is not None)
 
 
@@ -76,7 +76,10 @@ def _delete_unneeded_rows_batch(counters: Counters, bucket: Bucket, timeline: Ti
         if decode_tick(value) < floor:
             rows.delete(key)
     batch = list(
-        islice(rows.scan(ended_index_prefix(bucket, after + 1), ended_index_prefix(bucket, through + 1)), BATCH_ROWS)
+        islice(
+            rows.scan(end_revision_index_prefix(bucket, after + 1), end_revision_index_prefix(bucket, through + 1)),
+            BATCH_ROWS,
+        )
     )
     snapshots = _snapshot_revisions(counters, bucket) if batch else []
     # The trimming cursor is a metadata revision, so a batch must not end between two rows of the same revision.
@@ -102,14 +105,16 @@ def _delete_preserved_row(counters: Counters, bucket: Bucket, row_key: bytes, sn
     assert value is not None, "an ENDED row names a row that exists"
     rows.delete(row_key)
     if row_key[0] == Kind.PREVIOUS:
-        rows.delete(ended_index_key(bucket, row_key, int.from_bytes(row_key[-REVISION_BYTES:])))
+        rows.delete(end_revision_index_key(bucket, row_key, int.from_bytes(row_key[-REVISION_BYTES:])))
         return
     version = _decode_version(value)
-    rows.delete(ended_index_prefix(bucket, version.ended))
-    update_preserved_usage(counters, bucket, version, snapshot_span(snapshots, version.revision, version.ended), -1)
-    released = release_version(counters, bucket, VersionRow(row_key, version))
+    rows.delete(end_revision_index_prefix(bucket, version.ended))
+    update_preserved_usage(
+        counters, bucket, version, snapshot_range_with_version(snapshots, version.revision, version.ended), -1
+    )
+    released = release_deleted_version(counters, bucket, VersionRow(row_key, version))
     trash = TrashRow(bucket.bucket_id, object_key_of(row_key), version.revision, released.parts, released.rows)
-    add_trash(counters, bucket.space, counters.next_revision(bucket.space), trash)
+    write_trash_row(counters, bucket.space, counters.next_revision(bucket.space), trash)
 
 
 def erase_key_from_snapshots(counters: Counters, bucket: Bucket, command: EraseKey) -> Result:
@@ -192,7 +197,7 @@ def delete_preserved_rows(counters: Counters, bucket: Bucket) -> None:
         _delete_preserved_row(counters, bucket, row_key, [])
     for key, _ in _first_rows_of_kind(counters, bucket, Kind.TICK, BATCH_ROWS):
         counters.rows.delete(key)
-    put_timeline(counters, bucket, Timeline())
+    put_history_timeline(counters, bucket, Timeline())
 
 
 def _first_rows_of_kind(counters: Counters, bucket: Bucket, kind: Kind, limit: int) -> list[tuple[bytes, bytes]]:

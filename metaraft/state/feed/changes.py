@@ -12,7 +12,7 @@ from metaraft.protocol.feed import Change, ChangeKind, ChangeOrigin, Feed
 from metaraft.protocol.model import Bucket, DeleteMarker, Version
 from metaraft.protocol.results import Failed
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.feeds import change_key, changes_after, decode_change
+from metaraft.rows.feeds import change_key, decode_change, feed_changes_after_cursor
 from metaraft.state.feed.counters import Counters
 
 _NO_ORIGIN = ChangeOrigin()
@@ -60,7 +60,7 @@ def append_feed_change(counters: Counters, bucket: Bucket, key: str, version: Ve
     counters.rows.insert(row_key, row)
     feed.changes += 1
     feed.bytes += len(row_key) + len(row)
-    counters.feeds.mark_changed(bucket.space, bucket.bucket_id, revision)
+    counters.feeds.mark_feed_changed(bucket.space, bucket.bucket_id, revision)
 
 
 def record_version_added(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
@@ -96,7 +96,7 @@ def mark_changes_as_transaction(counters: Counters, bucket: Bucket, before: int)
     """Mark all changes in a bucket's feed after the revision `before` as belonging to one transaction."""
     feed, recorded = (
         get_enabled_feed(counters, bucket),
-        [*changes_after(counters.rows, bucket.space, bucket.bucket_id, before)],
+        [*feed_changes_after_cursor(counters.rows, bucket.space, bucket.bucket_id, before)],
     )
     grown = 0
     for position, (row_key, row) in enumerate(recorded, 1):

@@ -23,7 +23,7 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
 from metaraft.rows.feeds import (
     find_subscription,
-    first_change_after,
+    first_feed_change_after_cursor,
     put_subscription,
     subscription_key,
     subscriptions_of,
@@ -48,7 +48,7 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
     before = {one.name: one for one in subscriptions_of(rows, space, bucket.bucket_id)}
     if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):
         return refused("RulesChanged", f"the rules of the bucket {bucket.name!r} have just been changed")
-    reason = _invalid_subscriptions(command)
+    reason = _invalid_subscriptions_reason(command)
     if reason is not None:
         return refused("BadSubscription", reason)
     for subscriber in command.subscribers:
@@ -64,14 +64,14 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
             new = Subscription(bucket.bucket_id, subscriber, revision, revision, SubscriptionProgress(revision))
             put_subscription(rows, space, new)
         elif old.subscriber != subscriber:
-            put_subscription(rows, space, with_new_generation(replace(old, subscriber=subscriber), revision))
+            put_subscription(rows, space, with_new_delivery_generation(replace(old, subscriber=subscriber), revision))
     for old in before.values():
         rows.delete(subscription_key(space, old.id))
     update_feed_state(counters, space, feed)
     return Done(revision)
 
 
-def _invalid_subscriptions(command: SetSubscriptions) -> str | None:
+def _invalid_subscriptions_reason(command: SetSubscriptions) -> str | None:
     names = [one.name for one in command.subscribers]
     if len(names) > SUBSCRIPTIONS_MAX:
         return f"a bucket has at most {SUBSCRIPTIONS_MAX} subscriptions, not {len(names)}"
@@ -92,7 +92,7 @@ def remove_subscription(counters: Counters, space: int, command: RemoveSubscript
     return Done(bump_subscriptions_revision(counters, space))
 
 
-def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Result:
+def replay_feed_changes(counters: Counters, space: int, command: ReplayChanges) -> Result:
     """Move the cursor of a subscription back, so that changes are delivered again."""
     found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
@@ -102,11 +102,13 @@ def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Re
         return refused("CursorExpired", f"the feed of the bucket {feed.bucket!r} does not reach back that far")
     progress = replace(subscription.progress, cursor=min(subscription.progress.cursor, command.after))
     revision = bump_subscriptions_revision(counters, space)
-    put_subscription(counters.rows, space, with_new_generation(replace(subscription, progress=progress), revision))
+    put_subscription(
+        counters.rows, space, with_new_delivery_generation(replace(subscription, progress=progress), revision)
+    )
     return Done(revision)
 
 
-def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
+def skip_feed_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
     """Move the cursor of a subscription forward, so that changes are skipped.
 
     The delivery task is restarted only if the subscription has a recorded gap of missed changes. Without a restart, the
@@ -125,7 +127,7 @@ def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result
     subscription = replace(subscription, progress=replace(progress, cursor=cursor), missed=missed)
     revision = bump_subscriptions_revision(counters, space)
     if subscription.gap is not None:
-        subscription = with_new_generation(replace(subscription, gap=None), revision)
+        subscription = with_new_delivery_generation(replace(subscription, gap=None), revision)
     put_subscription(counters.rows, space, subscription)
     update_feed_state(counters, space, feed)
     return Done(revision)
@@ -157,7 +159,7 @@ def mark_feed_deleted(counters: Counters, bucket: Bucket) -> None:
     """Mark the change feed of a bucket as deleted. Its subscriptions still receive the remaining changes."""
     if bucket.feed:
         get_enabled_feed(counters, bucket).state = "deleted"
-        counters.feeds.mark_changed(bucket.space, bucket.bucket_id, counters.next_revision(bucket.space))
+        counters.feeds.mark_feed_changed(bucket.space, bucket.bucket_id, counters.next_revision(bucket.space))
 
 
 def bump_subscriptions_revision(counters: Counters, space: int) -> int:
@@ -167,7 +169,7 @@ def bump_subscriptions_revision(counters: Counters, space: int) -> int:
     return revision
 
 
-def with_new_generation(subscription: Subscription, generation: int) -> Subscription:
+def with_new_delivery_generation(subscription: Subscription, generation: int) -> Subscription:
     """Return the subscription with a new generation number, which makes the task that delivers its changes restart from
     the stored cursor."""
     return replace(subscription, generation=generation, progress=replace(subscription.progress, ahead=0, failing=0))
@@ -176,7 +178,7 @@ def with_new_generation(subscription: Subscription, generation: int) -> Subscrip
 def next_change_number(counters: Counters, space: int, feed: Feed, cursor: int) -> int:
     """Return the sequence number of the first change after a cursor, or of the next change to be written if there is
     none."""
-    change = first_change_after(counters.rows, space, feed.bucket_id, cursor)
+    change = first_feed_change_after_cursor(counters.rows, space, feed.bucket_id, cursor)
     return feed.changes if change is None else change.number
 
 
@@ -220,7 +222,7 @@ def _set_feed_enabled(counters: Counters, feed: Feed, *, on: bool) -> None:
     feed.state = "on" if on else "off"
     feed.floor, feed.floor_ms = counters.next_revision(bucket.space), counters.state.date_ms
     counters.put_bucket(replace(bucket, feed=on))
-    counters.feeds.mark_changed(bucket.space, bucket.bucket_id, feed.floor)
+    counters.feeds.mark_feed_changed(bucket.space, bucket.bucket_id, feed.floor)
     # API processes cache a bucket together with its access rules, and must reload the bucket now: they put the caller's
     # name and address into a command only if the bucket's feed is on.
     counters.bump_access_revision()

@@ -9,16 +9,16 @@ from metaraft.protocol.feed import Change, Feed, FeedGap, Subscription
 from metaraft.protocol.results import Result, TrimDone
 from metaraft.rows.feeds import (
     change_key,
-    changes_after,
     decode_change,
-    first_change_after,
+    feed_changes_after_cursor,
+    first_feed_change_after_cursor,
     put_subscription,
     subscription_key,
     subscriptions_of,
 )
 from metaraft.rows.schema import REVISION_MAX
 from metaraft.state.feed.counters import Counters
-from metaraft.state.feed.subscriptions import bump_subscriptions_revision, with_new_generation
+from metaraft.state.feed.subscriptions import bump_subscriptions_revision, with_new_delivery_generation
 
 
 def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
@@ -37,7 +37,11 @@ def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
         for subscription in subscriptions:
             if subscription.progress.cursor < feed.floor:
                 _record_subscription_gap(counters, space, subscription, trimmed)
-    if feed.state != "on" and not subscriptions and first_change_after(rows, space, feed.bucket_id, 0) is None:
+    if (
+        feed.state != "on"
+        and not subscriptions
+        and first_feed_change_after_cursor(rows, space, feed.bucket_id, 0) is None
+    ):
         counters.feeds.drop(space, feed)
     return TrimDone(more=len(trimmed) == TRIMMED_CHANGES_MAX)
 
@@ -53,7 +57,7 @@ def _select_changes_to_trim(
     expendable = _lowest_cursor([one for one in subscriptions if one.subscriber.blocks])
     before_ms = counters.state.passed_ms - command.retention_ms
     chosen: list[Change] = []
-    for _, value in islice(changes_after(counters.rows, space, feed.bucket_id, 0), TRIMMED_CHANGES_MAX):
+    for _, value in islice(feed_changes_after_cursor(counters.rows, space, feed.bucket_id, 0), TRIMMED_CHANGES_MAX):
         change = decode_change(value)
         is_outdated = change.revision <= feed.floor or feed.state != "on" or change.time_ms < before_ms
         if not (is_outdated and change.revision <= delivered):
@@ -79,7 +83,7 @@ def _record_subscription_gap(counters: Counters, space: int, subscription: Subsc
         missed=subscription.missed + len(missed),
     )
     put_subscription(
-        counters.rows, space, with_new_generation(subscription, bump_subscriptions_revision(counters, space))
+        counters.rows, space, with_new_delivery_generation(subscription, bump_subscriptions_revision(counters, space))
     )
 
 
@@ -88,7 +92,7 @@ def _remove_subscription_if_finished(counters: Counters, space: int, subscriptio
     cursor = subscription.progress.cursor
     if (
         subscription.gap is not None
-        or first_change_after(counters.rows, space, subscription.bucket_id, cursor) is not None
+        or first_feed_change_after_cursor(counters.rows, space, subscription.bucket_id, cursor) is not None
     ):
         return False
     counters.rows.delete(subscription_key(space, subscription.id))

@@ -45,18 +45,18 @@ _USE_TEXT_CHARACTERS_MAX = 64
 _EXTERNAL_CHARACTERS_MAX = 8192
 
 
-def invalid_access_key(key: AccessKey, level: int) -> str | None:
+def invalid_access_key_reason(key: AccessKey, level: int) -> str | None:
     """Return the reason why an access key is invalid and cannot be added, or None if it is valid."""
     if not 0 < len(key.sealed_secret) <= SEALED_SECRET_BYTES_MAX:
         return f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes, this one {len(key.sealed_secret)}"
     if key.used is not None:
         return "a new access key has not been used"
-    return invalid_name("an access key", key.access_key, 1, ACCESS_KEY_BYTES_MAX) or _invalid_optional_fields(
+    return invalid_name("an access key", key.access_key, 1, ACCESS_KEY_BYTES_MAX) or _invalid_optional_fields_reason(
         key, level
     )
 
 
-def _invalid_optional_fields(key: AccessKey, level: int) -> str | None:
+def _invalid_optional_fields_reason(key: AccessKey, level: int) -> str | None:
     return (
         invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX)
         or invalid_policy_size(key.policy, level)
@@ -114,7 +114,7 @@ def _find_access_key(writer: Writer, name: str) -> AccessKey | None:
 def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
     """Add an access key to a user."""
     key = command.key
-    reason = invalid_access_key(key, writer.state.level)
+    reason = invalid_access_key_reason(key, writer.state.level)
     if reason is not None:
         return refused("BadUser", reason)
     user = lookup_entity(writer, Entity("user", command.account, key.user))
@@ -153,7 +153,7 @@ def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> R
     names = ("active", "expires_ms", "description", "policy", "sealed_secret", "external")
     values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
     after = msgspec.structs.replace(key, **values)
-    reason = invalid_access_key(msgspec.structs.replace(after, used=None), writer.state.level)
+    reason = invalid_access_key_reason(msgspec.structs.replace(after, used=None), writer.state.level)
     if reason is not None:
         return refused("BadUser", reason)
     if after == key:
@@ -162,7 +162,7 @@ def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> R
     return done_with_access_change(writer, space)
 
 
-def record_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
+def record_access_key_last_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
     """Store when access keys were last used. Unknown keys are ignored, and so are uses older than the stored use."""
     if len(command.uses) > KEYS_CHANGED_MAX:
         return _too_many_keys_error(len(command.uses))

@@ -30,7 +30,7 @@ from metaraft.rows.access import entity_reference
 
 
 # `command` is not typed as the union of all command classes, because mypy takes seconds to narrow that union.
-def changed_subjects(command: Command[object]) -> Subjects:
+def subjects_with_changed_access(command: Command[object]) -> Subjects:
     """Return the subjects (users, keys, buckets and so on) whose access rules a command has changed.
 
     The command must have incremented the access revision. An empty result invalidates all cached authorization

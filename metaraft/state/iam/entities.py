@@ -45,16 +45,16 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AnyEntity,
-    account_counts,
+    account_entity_counts,
     entity_by_id,
+    entity_id_of,
     entity_key,
+    entity_kind_of,
+    entity_members_prefix,
     entity_name_key,
     entity_reference,
-    id_of,
     inline_policies_prefix,
     instance_profiles_of,
-    kind_of,
-    members_prefix,
     policy_document_key,
 )
 from metaraft.rows.encoding import encode_row
@@ -92,10 +92,10 @@ _ENTITIES_PER_ACCOUNT_MAX = {
 
 def _check_new_entity(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> Failed | None:
     """Return the error that prevents the creation of an IAM entity, or None if it can be created."""
-    kind = kind_of(entity)
+    kind = entity_kind_of(entity)
     reason = (
         invalid_name(f"a {kind}'s name", entity.name, 1, NAME_CHARACTERS_MAX[kind])
-        or invalid_name(f"a {kind}'s id", id_of(entity), 1, NAME_BYTES_MAX)
+        or invalid_name(f"a {kind}'s id", entity_id_of(entity), 1, NAME_BYTES_MAX)
         or invalid_path(entity.path)
         or invalid_account(writer, entity.account)
     )
@@ -103,17 +103,17 @@ def _check_new_entity(writer: Writer, entity: Group | Role | ManagedPolicy | Ins
         return refused("BadEntity", reason)
     if taken := find_conflicting_names(writer, entity):
         return refused("EntityAlreadyExists", f"there is a {kind} {taken[0]!r} in this account already")
-    if entity_by_id(writer.rows, kind, id_of(entity)) is not None:
-        return refused("EntityAlreadyExists", f"there is a {kind} with the id {id_of(entity)!r} already")
-    count = getattr(account_counts(writer.rows, entity.account), kind)
+    if entity_by_id(writer.rows, kind, entity_id_of(entity)) is not None:
+        return refused("EntityAlreadyExists", f"there is a {kind} with the id {entity_id_of(entity)!r} already")
+    count = getattr(account_entity_counts(writer.rows, entity.account), kind)
     if count >= _ENTITIES_PER_ACCOUNT_MAX[kind]:
         return refused("LimitExceeded", f"the account has {count} entities of the kind {kind}, which is the limit")
     return None
 
 
 def _insert_entity(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> None:
-    writer.rows.insert(entity_name_key(entity_reference(entity)), encode_row(id_of(entity)))
-    update_entity_count(writer, kind_of(entity), entity.account, 1)
+    writer.rows.insert(entity_name_key(entity_reference(entity)), encode_row(entity_id_of(entity)))
+    update_entity_count(writer, entity_kind_of(entity), entity.account, 1)
     put_entity(writer, entity)
 
 
@@ -134,14 +134,14 @@ def create_role(writer: Writer, space: int, command: CreateRole) -> Result:
     role = command.role
     if role.attached or role.boundary:
         return refused("BadEntity", "a new role has no policies")
-    failed = _check_new_entity(writer, role) or _invalid_role(role) or invalid_tags(role.tags)
+    failed = _check_new_entity(writer, role) or _invalid_role_error(role) or invalid_tags(role.tags)
     if failed is not None:
         return failed
     _insert_entity(writer, msgspec.structs.replace(role, created_ms=writer.state.date_ms))
     return done_with_access_change(writer, space)
 
 
-def _invalid_role(role: Role) -> Failed | None:
+def _invalid_role_error(role: Role) -> Failed | None:
     reason = invalid_text("a description", role.description, DESCRIPTION_CHARACTERS_MAX)
     if reason is None and not SESSION_S_MIN <= role.session_s_max <= SESSION_S_MAX:
         reason = f"a role's longest session has {SESSION_S_MIN} to {SESSION_S_MAX} seconds, not {role.session_s_max}"
@@ -178,7 +178,7 @@ def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
     return done_with_access_change(writer, space)
 
 
-def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result:
+def create_instance_profile(writer: Writer, space: int, command: CreateProfile) -> Result:
     """Create an instance profile."""
     profile = command.profile
     if profile.role:
@@ -213,8 +213,8 @@ def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
     elif not isinstance(entity, InstanceProfile):
         remove_identity_policies(writer, entity)
     writer.rows.delete(entity_name_key(entity_reference(entity)))
-    writer.rows.delete(entity_key(kind_of(entity), id_of(entity)))
-    update_entity_count(writer, kind_of(entity), entity.account, -1)
+    writer.rows.delete(entity_key(entity_kind_of(entity), entity_id_of(entity)))
+    update_entity_count(writer, entity_kind_of(entity), entity.account, -1)
     return done_with_access_change(writer, space)
 
 
@@ -230,7 +230,7 @@ def _describe_entity_use(writer: Writer, entity: AnyEntity) -> str | None:
         return "has attached policies"
     if _has_rows_with_prefix(writer, inline_policies_prefix(entity)):
         return "has inline policies"
-    if isinstance(entity, Group) and _has_rows_with_prefix(writer, members_prefix(entity.group_id)):
+    if isinstance(entity, Group) and _has_rows_with_prefix(writer, entity_members_prefix(entity.group_id)):
         return "has users"
     if isinstance(entity, Role) and next(instance_profiles_of(writer.rows, entity), None) is not None:
         return "is in an instance profile"
@@ -253,7 +253,7 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
         return no_such_entity(command.entity)
     if not isinstance(entity, User | Group):
         return refused("BadEntity", f"a {command.entity.kind} cannot be renamed")
-    kind = kind_of(entity)
+    kind = entity_kind_of(entity)
     name = entity.name if command.name is None else command.name
     path = entity.path if command.path is None else command.path
     reason = invalid_name(f"a {kind}'s name", name, 1, NAME_CHARACTERS_MAX[kind]) or invalid_path(path)
@@ -286,7 +286,7 @@ def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
     names = ("trust_policy", "description", "session_s_max")
     values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
     after = msgspec.structs.replace(role, **values)
-    failed = _invalid_role(after)
+    failed = _invalid_role_error(after)
     if failed is not None:
         return failed
     if after == role:
@@ -324,7 +324,7 @@ def set_group_membership(writer: Writer, space: int, command: SetMembership) -> 
     user = lookup_entity(writer, Entity("user", group.account, command.user))
     if not isinstance(user, User):
         return no_such_entity(Entity("user", command.account, command.user))
-    row_key = members_prefix(group.group_id) + user.canonical_id.encode()
+    row_key = entity_members_prefix(group.group_id) + user.canonical_id.encode()
     if command.member and group.group_id in user.groups:
         return done_without_change(writer, space)
     if command.member:
@@ -343,7 +343,7 @@ def set_group_membership(writer: Writer, space: int, command: SetMembership) -> 
     return done_with_access_change(writer, space)
 
 
-def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Result:
+def set_instance_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Result:
     """Add a role to an instance profile, or remove the role from the profile."""
     profile = lookup_entity(writer, command.profile)
     if not isinstance(profile, InstanceProfile):
@@ -351,7 +351,7 @@ def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Res
     role = lookup_entity(writer, Entity("role", profile.account, command.role))
     if not isinstance(role, Role):
         return no_such_entity(Entity("role", profile.account, command.role))
-    row_key = members_prefix(role.role_id) + profile.profile_id.encode()
+    row_key = entity_members_prefix(role.role_id) + profile.profile_id.encode()
     if command.member:
         if profile.role:
             return refused("LimitExceeded", f"the instance profile {profile.name!r} has a role, and can have only one")

@@ -31,9 +31,9 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     Identity,
     account_of,
+    entity_kind_of,
     inline_policies,
     inline_policies_prefix,
-    kind_of,
     policy_by_id,
     policy_document_key,
     policy_use_key,
@@ -183,7 +183,9 @@ def set_inline_policy(writer: Writer, space: int, command: SetInlinePolicy) -> R
         return refused(
             "LimitExceeded", f"{identity.name!r} has {INLINE_POLICIES_MAX} inline policies, which is the limit"
         )
-    reason = invalid_documents_size((*documents.values(), command.document), INLINE_CHARACTERS_MAX[kind_of(identity)])
+    reason = invalid_documents_size(
+        (*documents.values(), command.document), INLINE_CHARACTERS_MAX[entity_kind_of(identity)]
+    )
     if reason is not None:
         return refused("LimitExceeded", reason)
     writer.rows.put(row_key, command.document.encode())

@@ -13,10 +13,10 @@ from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AccountCounts,
-    account_counts,
+    account_entity_counts,
+    entity_members_prefix,
     entity_name_key,
     entity_reference,
-    members_prefix,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import account_quota_key
@@ -25,7 +25,7 @@ from metaraft.state.iam.access_keys import (
     check_access_key_unused,
     delete_user_access_keys,
     insert_access_key,
-    invalid_access_key,
+    invalid_access_key_reason,
     reassign_access_keys,
 )
 from metaraft.state.iam.policies import remove_identity_policies
@@ -53,7 +53,7 @@ EMAIL_BYTES_MAX = 254
 _IAM_ERROR_CODES = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity", "TooManyUsers": "LimitExceeded"}
 
 
-def _invalid_user(writer: Writer, user: User) -> str | None:
+def _invalid_user_reason(writer: Writer, user: User) -> str | None:
     reason = (
         invalid_name("a user's name", user.name, 1, NAME_CHARACTERS_MAX["user"])
         or invalid_name("a canonical id", user.canonical_id, 1, NAME_BYTES_MAX)
@@ -69,7 +69,7 @@ def _invalid_user(writer: Writer, user: User) -> str | None:
 def add_user(writer: Writer, space: int, command: AddUser) -> Result:
     """Create a user with its first access key."""
     user, key = command.user, command.key
-    reason = _invalid_user(writer, user) or invalid_access_key(key, writer.state.level)
+    reason = _invalid_user_reason(writer, user) or invalid_access_key_reason(key, writer.state.level)
     if reason is None and key.user != user.name:
         reason = f"the key is of the user {key.user!r}, not {user.name!r}"
     failed = _check_new_user(writer, user, reason) or check_access_key_unused(writer, key) or _check_user_limit(writer)
@@ -83,7 +83,7 @@ def add_user(writer: Writer, space: int, command: AddUser) -> Result:
 def create_user(writer: Writer, space: int, command: CreateUser) -> Result:
     """Create a user without access keys."""
     user = command.user
-    failed = _check_new_user(writer, user, _invalid_user(writer, user)) or _check_user_limit(writer)
+    failed = _check_new_user(writer, user, _invalid_user_reason(writer, user)) or _check_user_limit(writer)
     if failed is not None:
         return msgspec.structs.replace(failed, code=_IAM_ERROR_CODES.get(failed.code, failed.code))
     _insert_user(writer, user)
@@ -140,7 +140,7 @@ def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
     return done_with_access_change(writer, space)
 
 
-def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
+def move_root_user_into_account(writer: Writer, space: int, command: JoinAccount) -> Result:
     """Turn a root user into an IAM user of another account."""
     old = lookup_entity(writer, Entity("user", "", command.name))
     if not isinstance(old, User):
@@ -148,7 +148,7 @@ def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
     if old.account or command.account in ("", old.canonical_id, command.canonical_id):
         return refused("BadUser", f"only a user with an account of its own can join another one, and not {old.name!r}")
     new = User(old.name, command.canonical_id, old.display_name, old.email, account=command.account, rates=old.rates)
-    if reason := _invalid_user(writer, new):
+    if reason := _invalid_user_reason(writer, new):
         return refused("BadUser", reason)
     if taken := find_conflicting_names(writer, new):
         return refused("UserExists", f"the account has a user {taken[0]!r} already")
@@ -163,7 +163,7 @@ def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
 
 def _delete_user_except_keys(writer: Writer, space: int, user: User) -> None:
     for group_id in user.groups:
-        writer.rows.delete(members_prefix(group_id) + user.canonical_id.encode())
+        writer.rows.delete(entity_members_prefix(group_id) + user.canonical_id.encode())
     remove_identity_policies(writer, user)
     delete_user_rows(writer, user)
     if writer.rows.get(quota := account_quota_key(space, user.canonical_id)) is not None:
@@ -172,7 +172,7 @@ def _delete_user_except_keys(writer: Writer, space: int, user: User) -> None:
 
 def check_account_empty(writer: Writer, user: User) -> Failed | None:
     """Return the error DeleteConflict if `user` is the root user of an account that still has IAM entities, or None."""
-    counts = AccountCounts() if user.account else account_counts(writer.rows, user.canonical_id)
+    counts = AccountCounts() if user.account else account_entity_counts(writer.rows, user.canonical_id)
     if counts == AccountCounts():
         return None
     found = f"{counts.user} user, {counts.group} group, {counts.role} role, {counts.policy} policy"

@@ -25,15 +25,15 @@ from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AccountCounts,
     AnyEntity,
-    account_counts,
+    account_entity_counts,
     account_key,
     decode_name,
+    entity_id_of,
     entity_key,
+    entity_kind_of,
     entity_names_prefix,
     entity_reference,
     find_entity,
-    id_of,
-    kind_of,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Rows, State, access_key_row_key, user_id_key, user_key
@@ -86,7 +86,9 @@ def find_conflicting_names(writer: Writer, entity: AnyEntity) -> list[str]:
 
 def put_entity(writer: Writer, entity: AnyEntity) -> None:
     """Write the row of a user, group, role or policy."""
-    key = user_key(entity.name) if isinstance(entity, User) else entity_key(kind_of(entity), id_of(entity))
+    key = (
+        user_key(entity.name) if isinstance(entity, User) else entity_key(entity_kind_of(entity), entity_id_of(entity))
+    )
     writer.rows.put(key, encode_row(entity))
 
 
@@ -97,7 +99,7 @@ def put_access_key(writer: Writer, key: AccessKey) -> None:
 
 def update_entity_count(writer: Writer, kind: EntityKind, account: str, change: int) -> None:
     """Add `change` to an account's count of entities of one kind."""
-    counts = account_counts(writer.rows, account)
+    counts = account_entity_counts(writer.rows, account)
     setattr(counts, kind, getattr(counts, kind) + change)
     if counts == AccountCounts():
         writer.rows.delete(account_key(account))

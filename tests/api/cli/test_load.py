@@ -29,13 +29,13 @@ async def test_limits_are_set_shown_and_removed():
 
 async def test_a_trace_prints_requests_and_fails_if_it_lacks_some(monkeypatch):
     async with commands() as (trilith, cluster), served(cluster, operator=True) as access:
-        send = recorder.exchange
+        send = recorder.send_relay_request
 
         async def after_a_request(nodes, request):
             await cluster.get("/objects/absent")
             return await send(nodes, request)
 
-        monkeypatch.setattr(recorder, "exchange", after_a_request)
+        monkeypatch.setattr(recorder, "send_relay_request", after_a_request)
         trace = ("trace", "--endpoint", access.endpoint, "--status", "404", "--slower-than", "0ms", "--seconds", "0")
         assert "GET /objects/absent  NoSuchKey" in (await trilith(*trace)).stdout
         assert json.loads((await trilith(*trace, "--json")).stdout.splitlines()[0])["user"] == "root"

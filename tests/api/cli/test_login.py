@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from api.client import known_clusters, profiles
-from api.client.endpoint import find_remote_access
+from api.client.endpoint import find_remote_connection_settings
 from cluster.config import FILE_NAME
 from cluster.errors import Refused
 from cluster.local import public
@@ -45,7 +45,7 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
     assert SECRET not in (await trilith("profile", "list", "--json")).output
     assert "TwoClusters" in (await trilith("--profile", "work", "ls", "--dir", "data", code=1)).stderr
     await trilith("profile", "remove", "work")
-    assert (profiles.profile_names(), profiles.default_name()) == (["127.0.0.1"], "")
+    assert (profiles.profile_names(), profiles.default_profile_name()) == (["127.0.0.1"], "")
     assert "the profiles are: 127.0.0.1" in (await trilith("--profile", "work", "ls", code=1)).stderr
 
 
@@ -82,22 +82,22 @@ def test_the_default_profile_yields_to_everything_that_names_a_cluster(monkeypat
     known_clusters.remember_cluster(tmp_path)
     for name in ("usual", "named"):
         profiles.save(name, profiles.Profile((f"http://{name}.invalid", "http://next.invalid"), ACCESS, SECRET), b"")
-    assert find_remote_access(None, None) is None
+    assert find_remote_connection_settings(None, None) is None
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
-    assert find_remote_access(None, None, operator=True) is None  # the cluster that was started here
+    assert find_remote_connection_settings(None, None, operator=True) is None  # the cluster that was started here
     monkeypatch.delenv("AWS_ENDPOINT_URL")
-    profiles.set_default("usual")
-    assert find_remote_access(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
+    profiles.set_default_profile("usual")
+    assert find_remote_connection_settings(None, None).endpoints == ("http://usual.invalid", "http://next.invalid")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://exported.invalid")
-    assert find_remote_access(None, None).endpoint == "http://exported.invalid"
+    assert find_remote_connection_settings(None, None).endpoint == "http://exported.invalid"
     monkeypatch.setenv("TRILITH_DIR", str(tmp_path))
-    assert find_remote_access(None, None) is None
+    assert find_remote_connection_settings(None, None) is None
     monkeypatch.setenv("TRILITH_PROFILE", "named")
-    assert find_remote_access(None, None).endpoint == "http://named.invalid"
-    assert find_remote_access(str(tmp_path), None) is None
+    assert find_remote_connection_settings(None, None).endpoint == "http://named.invalid"
+    assert find_remote_connection_settings(str(tmp_path), None) is None
     profiles.profile_file("named").write_text("{")
     with pytest.raises(Refused, match="is damaged"):
-        find_remote_access(None, None)
+        find_remote_connection_settings(None, None)
 
 
 async def test_a_secret_goes_to_another_machine_without_tls_only_after_consent(monkeypatch) -> None:

@@ -48,13 +48,13 @@ def test_the_option_precedes_the_environment_and_the_default_folder(
     make_folder(tmp_path / "data")
     make_folder(tmp_path / "other", credentials="root.json")
     make_folder(tmp_path / "third")
-    secrets = {access.find_access(None, None).secret_key}
+    secrets = {access.find_connection_settings(None, None).secret_key}
     monkeypatch.setenv("TRILITH_DIR", "other")
-    secrets.add(access.find_access(None, None).secret_key)
-    secrets.add(access.find_access("third", None).secret_key)
+    secrets.add(access.find_connection_settings(None, None).secret_key)
+    secrets.add(access.find_connection_settings("third", None).secret_key)
     assert len(secrets) == 3
-    assert access.find_access("third", None).endpoint == "http://127.0.0.1:9000"
-    assert access.find_access("third", None, operator=True).endpoint == "http://127.0.0.1:9001"
+    assert access.find_connection_settings("third", None).endpoint == "http://127.0.0.1:9000"
+    assert access.find_connection_settings("third", None, operator=True).endpoint == "http://127.0.0.1:9001"
 
 
 @pytest.mark.slow
@@ -78,36 +78,42 @@ def test_exported_keys_win_if_the_exported_endpoint_is_that_of_the_local_cluster
         file.write('[s3]\npublic_url = "https://s3.example.com"\n')
     monkeypatch.setenv("TRILITH_DIR", "" if folder == "data" else folder)
     monkeypatch.setenv("AWS_ENDPOINT_URL", url)
-    root = access.find_access(None, None).access_key
+    root = access.find_connection_settings(None, None).access_key
     keys_in_environment(monkeypatch)
-    found = access.find_access(None, None)
+    found = access.find_connection_settings(None, None)
     assert (found.endpoint, found.access_key) == ("http://127.0.0.1:9000", "AK" if is_own else root)
     assert (
-        access.find_access(folder, None).access_key == access.find_access(None, None, operator=True).access_key == root
+        access.find_connection_settings(folder, None).access_key
+        == access.find_connection_settings(None, None, operator=True).access_key
+        == root
     )
 
 
 def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     with raises_code(Refused, "NoKeys", match="AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY"):
-        access.find_access(None, "http://h:9000")
+        access.find_connection_settings(None, "http://h:9000")
     keys_in_environment(monkeypatch)
     monkeypatch.setenv("AWS_CA_BUNDLE", "/ca.pem")
-    assert access.find_access(None, "https://h/") == access.ConnectionSettings("https://h", "AK", "SK", "/ca.pem")
+    assert access.find_connection_settings(None, "https://h/") == access.ConnectionSettings(
+        "https://h", "AK", "SK", "/ca.pem"
+    )
 
 
 def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://a:9000")
     with pytest.raises(Refused, match=r"AWS_ENDPOINT_URL needs the keys.*trilith user add"):
-        access.find_access(None, None)
+        access.find_connection_settings(None, None)
     keys_in_environment(monkeypatch)
-    assert access.find_access(None, None) == access.ConnectionSettings("http://a:9000", "AK", "SK", confirmed=False)
+    assert access.find_connection_settings(None, None) == access.ConnectionSettings(
+        "http://a:9000", "AK", "SK", confirmed=False
+    )
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://b:9000")
-    assert access.find_access(None, None).endpoint == "http://b:9000"
-    assert access.find_access(None, None, operator=True) == access.ConnectionSettings(
+    assert access.find_connection_settings(None, None).endpoint == "http://b:9000"
+    assert access.find_connection_settings(None, None, operator=True) == access.ConnectionSettings(
         "http://b:9000", "AK", "SK", confirmed=False
     )
     with pytest.raises(Unavailable, match="trilith up"):  # a folder decides
-        access.find_access("none", None)
+        access.find_connection_settings("none", None)
 
 
 def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
@@ -121,24 +127,24 @@ def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.Monke
         "aws_secret_access_key = SP\n"
     )
     with pytest.raises(Unavailable, match="trilith up data"):
-        access.find_access(None, None)  # the profile `default` is not used unless it is named
+        access.find_connection_settings(None, None)  # the profile `default` is not used unless it is named
     for name, found in (("p", ("http://p", "P", "SP")), ("default", ("http://d", "D", "S%D"))):
         monkeypatch.setenv("AWS_PROFILE", name)
-        assert access.find_access(None, None) == access.ConnectionSettings(*found, confirmed=False)
+        assert access.find_connection_settings(None, None) == access.ConnectionSettings(*found, confirmed=False)
     keys_in_environment(monkeypatch)
-    assert access.find_access(None, None).access_key == "AK"
+    assert access.find_connection_settings(None, None).access_key == "AK"
     monkeypatch.setenv("AWS_PROFILE", "none")
     with pytest.raises(Refused, match="no profile 'none'"):
-        access.find_access(None, None)
+        access.find_connection_settings(None, None)
     (tmp_path / ".aws" / "credentials").write_text("aws_secret_access_key = SP\n")
     with pytest.raises(Refused, match="not a valid AWS profile file") as raised:
-        access.find_access(None, None)
+        access.find_connection_settings(None, None)
     assert "SP" not in raised.value.message
 
 
 def test_a_folder_and_an_endpoint_together_are_refused() -> None:
     with pytest.raises(Refused, match="one of them"):
-        access.find_access("d", "http://h")
+        access.find_connection_settings("d", "http://h")
 
 
 @pytest.mark.parametrize(
@@ -158,7 +164,7 @@ def test_a_folder_and_an_endpoint_together_are_refused() -> None:
 def test_an_invalid_endpoint_is_refused(monkeypatch: pytest.MonkeyPatch, endpoint: str) -> None:
     keys_in_environment(monkeypatch)
     with raises_code(Refused, "BadEndpoint"):
-        access.find_access(None, endpoint)
+        access.find_connection_settings(None, endpoint)
 
 
 @pytest.mark.parametrize("secret", ["secret\n", "secret ", "sec\tret"])
@@ -167,7 +173,7 @@ def test_keys_that_are_invalid_in_a_header_are_refused_and_not_shown(
 ) -> None:
     keys_in_environment(monkeypatch, secret_key=secret)
     with pytest.raises(Refused) as raised:
-        access.find_access(None, "http://h")
+        access.find_connection_settings(None, "http://h")
     assert secret not in raised.value.message
     assert raised.value.code == "NoKeys"
 
@@ -180,7 +186,7 @@ def test_credentials_readable_by_others_are_refused(tmp_path: Path) -> None:
     folder = make_folder(tmp_path / "data")
     (folder / "credentials.json").chmod(0o644)
     with pytest.raises(Refused, match="0600"):
-        access.find_access(None, None)
+        access.find_connection_settings(None, None)
 
 
 def test_a_cluster_with_tls_is_identified_by_the_first_certificate_of_its_file(tmp_path: Path) -> None:
@@ -190,10 +196,10 @@ def test_a_cluster_with_tls_is_identified_by_the_first_certificate_of_its_file(t
     chain = tmp_path / "chain.pem"
     chain.write_text("text before\n" + first + (tmp_path / "ca.pem").read_text())
     folder = make_folder(tmp_path / "data", scheme="https", cert=str(chain))
-    assert access.find_access(None, None).certificate == ssl.PEM_cert_to_DER_cert(first)
+    assert access.find_connection_settings(None, None).certificate == ssl.PEM_cert_to_DER_cert(first)
     chain.write_text("no certificate")
     with pytest.raises(Refused, match="does not contain a certificate"):
-        access.local_root_access(load(folder / FILE_NAME), "https://127.0.0.1")
+        access.local_root_connection_settings(load(folder / FILE_NAME), "https://127.0.0.1")
 
 
 def test_an_invalid_endpoints_file_is_refused(tmp_path: Path) -> None:
@@ -211,7 +217,7 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
     one, two = make_folder(tmp_path / "one"), make_folder(tmp_path / "two")
     for _ in range(2):
         known_clusters.remember_cluster(Path("one"))
-    assert access.find_access(None, None).directory == one
+    assert access.find_connection_settings(None, None).directory == one
     (one / ENDPOINTS_FILE).unlink()
     said = CliRunner().invoke(main, ["ls"]).stderr
     assert (said.count(f"using the cluster in {one} "), f"`trilith up {one}`" in said) == (1, True)
@@ -221,19 +227,19 @@ def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_pat
 
     known_clusters.remember_cluster(two)
     with pytest.raises(Refused, match=f"add --dir {one} or --dir {two}"):
-        access.find_access(None, None)
+        access.find_connection_settings(None, None)
     with monkeypatch.context() as patch:
         patch.setattr("cluster.process.read_pid", lambda file: 1 if two in file.parents else None)
-        assert access.find_access(None, None).directory == two  # only this one is running
+        assert access.find_connection_settings(None, None).directory == two  # only this one is running
     (one / FILE_NAME).unlink()
-    assert access.find_access(None, None).directory == two
+    assert access.find_connection_settings(None, None).directory == two
 
     for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
         monkeypatch.setenv(name, "exported")
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
-    assert access.find_access(None, None).endpoint == "http://127.0.0.1:1"
+    assert access.find_connection_settings(None, None).endpoint == "http://127.0.0.1:1"
     make_folder(tmp_path / "data")
-    assert access.find_access(None, None, operator=True).directory == Path("data")
+    assert access.find_connection_settings(None, None, operator=True).directory == Path("data")
 
 
 @pytest.mark.parametrize(
@@ -253,5 +259,5 @@ def test_a_command_warns_once_if_the_root_key_replaces_an_exported_one(
         monkeypatch.setenv(name, value)
     with click.Context(main):
         for _ in range(2):
-            assert access.find_access(directory, None).access_key != "ANN"
+            assert access.find_connection_settings(directory, None).access_key != "ANN"
     assert capsys.readouterr().err.count("to use that key, add --endpoint http://127.0.0.1:9000") == warnings

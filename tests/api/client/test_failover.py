@@ -7,7 +7,7 @@ import pytest
 
 from api.client import failover
 from api.client.endpoint import ConnectionSettings, require_endpoints
-from api.client.failover import Server, connect_to_first_available
+from api.client.failover import Server, connect_to_first_available_server
 from api.client.http import ATTEMPTS, Client
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from tests.api.client.http_script import answering, error, hanging_up, scripted
@@ -105,7 +105,7 @@ def test_each_address_gets_a_short_wait_before_any_gets_a_long_one(monkeypatch):
 
     tried, found = [], [(0, 0, 0, "", (address, 1)) for address in ("silent", "refusing", "slow")]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_arguments, **_options: found)
-    with connect_to_first_available([Server("http://name:1", "name", 1)], connect, 90)[1] as connected:
+    with connect_to_first_available_server([Server("http://name:1", "name", 1)], connect, 90)[1] as connected:
         assert connected.gettimeout() == 90
     assert tried == [("silent", 2), ("refusing", 2), ("slow", 2), ("silent", 30), ("slow", 30)]
 

@@ -69,7 +69,14 @@ class FileUpload:
         """Upload the file."""
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         return await trio.to_thread.run_sync(
-            multipart.put_parts, self.access, self.file, X, meter or ProgressMeter(None), sent, how, self.notes.append
+            multipart.upload_file_in_parts,
+            self.access,
+            self.file,
+            X,
+            meter or ProgressMeter(None),
+            sent,
+            how,
+            self.notes.append,
         )
 
     async def interrupt(self, stored: int, how: UploadOptions = ONE_BY_ONE) -> str:
@@ -248,7 +255,7 @@ async def test_a_missing_bucket_is_refused_and_no_state_is_kept(tmp_path: Path) 
     async with uploading(tmp_path) as p:
         with raises_code(Refused, "NoSuchBucket"):
             await trio.to_thread.run_sync(
-                multipart.put_parts,
+                multipart.upload_file_in_parts,
                 p.access,
                 p.file,
                 Name("none", "x"),

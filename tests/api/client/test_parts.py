@@ -23,7 +23,7 @@ from api.client.parts import (
     PART_BYTES_MIN,
     PartUploader,
     Upload,
-    part_bytes_for,
+    choose_part_size,
     split_into_parts,
 )
 from api.client.progress import ProgressMeter
@@ -50,14 +50,14 @@ def test_the_parts_cover_the_whole_file(size: int, part_bytes: int) -> None:
 
 @given(st.integers(64 * MIB, 5 * 1024 * GIB))
 def test_the_part_size_keeps_the_number_of_parts_within_the_limit(size: int) -> None:
-    part_bytes = part_bytes_for(size, None)
+    part_bytes = choose_part_size(size, None)
     assert PART_BYTES <= part_bytes <= PART_BYTES_MAX
     assert -(-size // part_bytes) <= UPLOAD_PARTS_MAX
     least = max(PART_BYTES_MIN, -(-size // UPLOAD_PARTS_MAX))
-    assert part_bytes_for(size, least) == least
+    assert choose_part_size(size, least) == least
     for asked in (0, least - 1, PART_BYTES_MAX + 1):
         with pytest.raises(Refused, match="not possible"):
-            part_bytes_for(size, asked)
+            choose_part_size(size, asked)
 
 
 def part(data: bytes, number: int = 1, other: dict[str, object] | None = None) -> bytes:

@@ -7,7 +7,7 @@ import pytest
 from api.client.endpoint import ConnectionSettings
 from api.migration.importing.source import SourceClient
 from cluster.errors import Refused
-from cluster.outside_proxy import environment_proxy_for
+from cluster.outside_proxy import environment_proxy_for_url
 from tests.api.client.certificates import plain_certificates
 from tests.api.client.http_script import answering, scripted
 
@@ -37,14 +37,14 @@ def _no_proxies(monkeypatch):
 def test_no_proxy_exempts_hosts_domains_and_networks(monkeypatch, no_proxy, endpoint, is_direct):
     monkeypatch.setenv("HTTP_PROXY", "proxy.test:3128")
     monkeypatch.setenv("no_proxy", no_proxy)
-    assert environment_proxy_for(endpoint) == (None if is_direct else ("proxy.test", 3128, {}))
+    assert environment_proxy_for_url(endpoint) == (None if is_direct else ("proxy.test", 3128, {}))
 
 
 @pytest.mark.parametrize("address", ["socks5://u:hidden@proxy.test", "http://u:hidden@proxy.test:x"])
 def test_another_kind_of_proxy_is_refused_without_its_password(monkeypatch, address):
     monkeypatch.setenv("all_proxy", address)
     with pytest.raises(Refused) as refused:
-        environment_proxy_for("https://a.test")
+        environment_proxy_for_url("https://a.test")
     assert (refused.value.code, "hidden" in refused.value.message) == ("BadProxy", False)
 
 

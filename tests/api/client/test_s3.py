@@ -4,7 +4,7 @@ import pytest
 
 from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, server_reason_of
-from api.protocols.s3.protocol.errors import error_response, s3_message
+from api.protocols.s3.protocol.errors import error_response, s3_error_message
 from cluster.errors import Refused
 from tests.api.client.http_script import answering, scripted
 
@@ -19,4 +19,8 @@ def test_a_lock_differs_from_a_missing_right(code, lock):
     ):
         client.call("DELETE", "/b/k")
     error = raised.value
-    assert (error.code, error.detail.get("lock"), server_reason_of(error)) == ("AccessDenied", lock, s3_message(sent))
+    assert (error.code, error.detail.get("lock"), server_reason_of(error)) == (
+        "AccessDenied",
+        lock,
+        s3_error_message(sent),
+    )

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from api.client import s3_writes
-from api.client.s3_writes import strengthen_lock
+from api.client.s3_writes import strengthen_object_lock
 from api.protocols.s3.formats.locks import BYPASS, parse_legal_hold, parse_retention
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
@@ -40,14 +40,21 @@ class Store:
     """One version, in a store that refuses each request for a bypass without the right."""
 
     def __init__(self, lock, may_bypass):
-        self.retention, self.hold, self.may_bypass, self.requests = lock.retention, bool(lock.hold), may_bypass, 0
+        self.retention, self.hold, self.may_bypass_governance_retention, self.requests = (
+            lock.retention,
+            bool(lock.hold),
+            may_bypass,
+            0,
+        )
 
     def send_bytes(self, _method, _path, body, query, headers):
         assert query["versionId"] == "v"
         self.requests += 1
         new = parse_retention(xml.parse(body, "Retention"), NOW_S) if "retention" in query else self.retention
         state, bypass = SimpleNamespace(trusted_now_ms=NOW_S * 1000), BYPASS in headers
-        if (bypass and not self.may_bypass) or check_retention_not_weakened(state, self.retention, new, bypass=bypass):
+        if (bypass and not self.may_bypass_governance_retention) or check_retention_not_weakened(
+            state, self.retention, new, bypass=bypass
+        ):
             raise Refused("AccessDenied", "denied", detail={"status": "403"})
         self.retention = new
         if "legal-hold" in query:
@@ -64,9 +71,9 @@ def test_a_lock_is_raised_with_the_fewest_requests_and_permissions(name, monkeyp
         store = Store(present, may_bypass)
         if result == "no" or (result.endswith("!") and not may_bypass):
             with pytest.raises(Refused, match="^denied" if result == "no" else "s3:BypassGovernanceRetention"):
-                strengthen_lock(store, "/b/k", {"versionId": "v"}, present, wanted)
+                strengthen_object_lock(store, "/b/k", {"versionId": "v"}, present, wanted)
             assert (store.retention, store.hold) == (present.retention, bool(held or hold))
         else:
-            assert strengthen_lock(store, "/b/k", {"versionId": "v"}, present, wanted) == bool(store.requests)
+            assert strengthen_object_lock(store, "/b/k", {"versionId": "v"}, present, wanted) == bool(store.requests)
             assert (store.retention, store.hold) == (RETENTIONS[result[:2]], bool(held if hold is None else hold))
             assert store.requests == (result != name) + (store.hold != bool(held))

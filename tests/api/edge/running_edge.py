@@ -9,7 +9,7 @@ import trio
 
 from api.edge.cache.store import CacheStore
 from api.edge.server.process import EdgeSettings, run_edge
-from api.protocols.origin.token import EdgeToken, hash_secret, new_secret
+from api.protocols.origin.token import EdgeToken, hash_secret, new_edge_secret
 from api.runtime.server.exchanges import asgi_send
 from api.runtime.server.server import serve
 from api.runtime.server.sockets import Listener, bind
@@ -120,7 +120,7 @@ async def exchange(stream, method, path, body, headers):
 
 async def add_edge(cluster, name):
     """Register an edge, and return its secret."""
-    secret = new_secret()
+    secret = new_edge_secret()
     await cluster.apps.meta.commit(AddEdge(name, hash_secret(secret)), deadline=trio.current_time() + TIMEOUT_S)
     return secret
 

@@ -14,7 +14,7 @@ from botocore.session import Session
 from api.protocols.origin.protocol import CALL, CLIENT, CREDENTIAL, GetBlocks, GetReferences, References, decode, encode
 from api.protocols.s3.protocol import long_responses
 from api.runtime.server.connection_limits import tls_context
-from api.runtime.server.sockets import address_of, bind
+from api.runtime.server.sockets import bind, socket_address_of
 from cluster.limits import KIB
 from metaraft.protocol.commands.edges import RemoveEdge
 from tests.api.edge.running_edge import add_edge, running_edge, silent_socket
@@ -294,7 +294,7 @@ async def test_the_edge_goes_on_with_another_host_and_says_when_none_is_left(tmp
 @pytest.mark.exhaustive
 async def test_a_read_leaves_a_frozen_host_and_a_write_reports_its_unknown_outcome(tmp_path, monkeypatch):
     with silent_socket() as frozen:
-        url = f"http://{address_of(frozen)}"
+        url = f"http://{socket_address_of(frozen)}"
         async with running_cluster() as cluster, running_edge(cluster, tmp_path, more_origins=(url,)) as edge:
             await cluster.put("/objects/a", DATA)
             working, silent = edge.upstream.hosts

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from api.cli.local.host_options import build_host_spec
 from api.cli.main import main
-from api.host.first_start import ROOT_VARIABLES, advice_for_clients, read_root_key, stale_url_advice
+from api.host.first_start import ROOT_VARIABLES, client_connection_instructions, read_root_key, stale_url_advice
 from api.host.run import _check_creation_options
 from api.host.spec import HostSpec
 from cluster.config import FILE_NAME, S3Config, load
@@ -44,9 +44,11 @@ def test_init_takes_disks_a_root_key_and_a_public_url(tmp_path: Path) -> None:
     assert read_credentials(folder / "credentials.json") == Credentials("admin", "long-secret")
     assert (config.api[0].object_listen, config.s3.public_listen) == ("127.0.0.1:9000", "0.0.0.0")
     assert certificate_names(folder / "tls") == ["s3.example.com", "10.1.1.1"]
-    assert f"--pinnedpubkey {key_pin(folder / 'tls')} https://s3.example.com:9000/" in advice_for_clients(config, "")
+    assert f"--pinnedpubkey {key_pin(folder / 'tls')} https://s3.example.com:9000/" in client_connection_instructions(
+        config, ""
+    )
     without_url = replace(config, s3=replace(config.s3, public_url=""))
-    assert advice_for_clients(without_url, "").startswith("Clients: https://s3.example.com:9000\n")
+    assert client_connection_instructions(without_url, "").startswith("Clients: https://s3.example.com:9000\n")
 
     _check_creation_options(
         config, HostSpec(folders=(folder,), disks=disks, public=PublicAccess("https://s3.example.com:9000"))

@@ -16,7 +16,7 @@ from api.host.spec import HostSpec
 from cluster import machine
 from cluster.config import ApiConfig, Config, MemberConfig, S3Config
 from cluster.errors import Refused
-from cluster.identity import make_cluster_key, make_credentials
+from cluster.identity import make_cluster_key, make_root_key_file
 from cluster.limits import GIB
 from cluster.local.create import ClusterOptions
 from cluster.local.public import PublicAccess
@@ -107,12 +107,12 @@ def test_a_cluster_without_an_api_process_or_its_keys_is_not_started(tmp_path: P
     member = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
     config = Config(format=1, cluster_id="c", member=(member,), base=str(tmp_path))
     with pytest.raises(Refused, match=r"no \[\[api\]\] process"):
-        foreground.check_startable(config, config)
+        foreground.check_host_can_start(config, config)
     served = msgspec.structs.replace(config, api=(ApiConfig(name="api-1"),))
     with pytest.raises(Refused, match=r"credentials\.json cannot be read"):
-        foreground.check_startable(served, served)
-    make_credentials(tmp_path / "credentials.json")
+        foreground.check_host_can_start(served, served)
+    make_root_key_file(tmp_path / "credentials.json")
     with pytest.raises(Refused, match=r"cluster\.key is missing"):
-        foreground.check_startable(served, served)
+        foreground.check_host_can_start(served, served)
     make_cluster_key(tmp_path / "cluster.key")
-    foreground.check_startable(served, served)
+    foreground.check_host_can_start(served, served)

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from api.host.new_address import record_address_change
-from api.steward.host_sync.items import ADDRESS_PREFIX, write_items
+from api.steward.host_sync.items import ADDRESS_PREFIX, write_shared_items
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, S3Config, dump, load
 from cluster.errors import Refused
 from cluster.local.address import apply_address_change, missing_configured_address, url_with_new_address
@@ -90,7 +90,7 @@ def test_an_interrupted_change_can_be_repeated_or_followed_by_another(tmp_path):
 
 def test_other_hosts_follow_in_their_files(tmp_path):
     change = AddressChange("c", NEW, ("meta-1", "chunk-1"), (OLD,))
-    write_items(host(tmp_path, 2), {ADDRESS_PREFIX + "chunk-1": msgspec.json.encode(change)})
+    write_shared_items(host(tmp_path, 2), {ADDRESS_PREFIX + "chunk-1": msgspec.json.encode(change)})
     assert [node.dial for node in load(tmp_path / FILE_NAME).chunkd[:2]] == [f"tcp:{NEW}:2", f"tcp:{OTHER}:2"]
 
 

@@ -47,7 +47,7 @@ async def test_an_upload_through_the_console_is_read_as_fast_as_it_is_stored(mon
             ahead.append(len(counted) - len(ahead))
         return Response(201)
 
-    monkeypatch.setattr(ApiGateway, "forward_rest", store_slowly)
+    monkeypatch.setattr(ApiGateway, "forward_to_rest_api", store_slowly)
     async with signed_in() as (cluster, browser):
         session, app = {"x-console": "1", "cookie": browser.cookie}, pieces_read_by(cluster.apps.operator, counted)
         response = await cluster.call("PUT", "/console/api/rest/objects/k", [b"x"] * 10, key=session, app=app)

@@ -45,7 +45,7 @@ async def observed(states: list[StatusFacts]) -> History:
 
     events = History(read)
     for _ in states:
-        await events.poll()
+        await events.poll_status_for_events()
     return events
 
 
@@ -67,24 +67,24 @@ async def observed(states: list[StatusFacts]) -> History:
     ],
 )
 async def test_each_change_is_one_event(states: list[StatusFacts], kinds: str) -> None:
-    assert [event.kind for event in reversed((await observed(states)).recent())] == kinds.split()
+    assert [event.kind for event in reversed((await observed(states)).recent_events())] == kinds.split()
 
 
 async def test_old_events_are_dropped_and_stay_counted() -> None:
     events = await observed([state(), state("down")] * EVENTS_MAX)
-    assert len(events.recent()) == events.counts["node_down"] == EVENTS_MAX
-    assert events.recent()[0].text == "chunk-1 is down"
+    assert len(events.recent_events()) == events.counts["node_down"] == EVENTS_MAX
+    assert events.recent_events()[0].text == "chunk-1 is down"
 
 
 async def test_a_stopped_daemon_is_in_the_console_and_in_the_metrics() -> None:
     async with running_cluster(members=1, chunkds=3) as cluster:
         events, browser = cluster.apps.events, Browser(cluster)
-        await events.poll()
+        await events.poll_status_for_events()
         await cluster.stop("chunk-2")
         await browser.sign_in()
         with trio.fail_after(60):
             while b"chunk-2 is down" not in (await browser.call("GET", "/operator/events")).body:
-                await events.poll()
+                await events.poll_status_for_events()
         found = await scrape(cluster)
         assert value(found, "trilith_events_total", kind="node_down", process="api-1") >= 1
         assert value(found, "trilith_events_total", kind="node_full") == 0

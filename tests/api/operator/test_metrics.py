@@ -13,11 +13,11 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import SiblingMetrics
-from api.operator.metrics.token import PREFIX, derived_tokens
+from api.operator.metrics.token import PREFIX, derive_metrics_tokens
 from api.runtime.http.counters import DURATIONS_S, RequestCounters
 from cluster.config import MetricsConfig
 from cluster.errors import Unavailable
-from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
+from cluster.identity import NodeIdentity, make_ca, make_token_file, write_cluster_keys
 from cluster.memory import memory_budget
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.calls import MetaCalls
@@ -47,7 +47,7 @@ from tests.polling import until
 def token_file(cluster: WholeCluster, content: str | None = None, mode: int = 0o600) -> str:
     """Write the file of the scrapers' token, by default with a random one; returns its content."""
     file = Path(cluster.config.base, cluster.config.metrics.token_file)
-    make_token(file)
+    make_token_file(file)
     if content is not None:
         file.write_text(content)
         file.chmod(mode)
@@ -135,7 +135,7 @@ async def test_the_reference_has_every_metric_and_no_other(monkeypatch) -> None:
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
         cluster.apps.rates.count_bytes(("user", "ann"), Rates(bytes_per_s=1), 1000)
         with pytest.raises(Unavailable):
-            cluster.apps.rates.check_backlog(("user", "ann"))
+            cluster.apps.rates.check_bandwidth_backlog(("user", "ann"))
         await cluster.apps.meta.commit(
             CreateBucket("coded", "root", ErasureCoded(2, 1)), deadline=trio.current_time() + 60
         )
@@ -219,7 +219,7 @@ async def test_the_token_of_a_cluster_key_needs_no_file_and_is_valid_until_that_
         assert await status(PREFIX) == 401  # without a key
         both = ClusterKeys(b"o" * 32, next=b"n" * 32)
         write_cluster_keys(file, both)
-        old, new = derived_tokens(cluster.config)
+        old, new = derive_metrics_tokens(cluster.config)
         assert [await status(old), await status(new), await status(old, "/status")] == [200, 200, 401]
         write_cluster_keys(file, both.with_next_key_activated(datetime.now(UTC)))
         own = token_file(cluster)

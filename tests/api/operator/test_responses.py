@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 import pytest
 import trio
 
-from api.operator.metrics.token import derived_tokens
+from api.operator.metrics.token import derive_metrics_tokens
 from cluster.limits import KIB, MIB
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
@@ -151,7 +151,7 @@ class Client:
         key_file.parent.mkdir(exist_ok=True)
         key_file.write_text("ab" * 32)
         key_file.chmod(0o600)
-        self.callers["token"] = f"authorization: Bearer {derived_tokens(cluster.config)[0]}\r\n"
+        self.callers["token"] = f"authorization: Bearer {derive_metrics_tokens(cluster.config)[0]}\r\n"
 
     async def sign_in(self) -> None:
         for name, key in (("ann", ANN), ("root", {"access_key": ACCESS, "secret_key": SECRET})):

@@ -52,7 +52,7 @@ class Steward:
         """Write something unrelated, and advance the time by an hour."""
         await self._o.put(f"unrelated-{self._o.meta.state.machine.revision()}", b"small")
         state = self._o.meta.state
-        self.horizon.add_sample(state.now_ms, state.machine.revision())
+        self.horizon.add_revision_sample(state.now_ms, state.machine.revision())
         state.now_ms += HOUR_MS
 
     async def rounds(self, count: int = 3) -> GarbageRoundCounts:

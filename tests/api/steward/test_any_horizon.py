@@ -48,7 +48,7 @@ class Disk:
 
     def delete(self, horizon: int) -> bool:
         """As `chunkd.store.store.Store.delete`; False also if the daemon refuses."""
-        self.seen.record_horizon(1, horizon)
+        self.seen.record_gc_horizon(1, horizon)
         try:
             if self.seen.upper_bound(NAME) >= horizon:
                 return False

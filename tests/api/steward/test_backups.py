@@ -18,14 +18,14 @@ from tests.polling import until
 
 
 def test_a_host_leaves_a_run_to_others_if_it_lacks_the_folder_or_has_failed(tmp_path):
-    assert backups.start_delay_s(BackupRecord(str(tmp_path)), "here") == backups.DELAY_WITHOUT_FOLDER_S
+    assert backups.backup_start_delay_s(BackupRecord(str(tmp_path)), "here") == backups.DELAY_WITHOUT_FOLDER_S
     had_it = BackupRecord(str(tmp_path), good=BackupRun(1, "here", True, 0, 0))
-    assert backups.start_delay_s(had_it, "here") == backups.DELAY_AFTER_FAILURE_S
+    assert backups.backup_start_delay_s(had_it, "here") == backups.DELAY_AFTER_FAILURE_S
     (tmp_path / backups.ROOT).mkdir()
     for destination in (str(tmp_path), "target:far"):
         for host, delay_s in (("another host", 0), ("here", backups.DELAY_AFTER_FAILURE_S)):
             assert (
-                backups.start_delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0)), "here")
+                backups.backup_start_delay_s(BackupRecord(destination, failed=BackupRun(1, host, True, 0, 0)), "here")
                 == delay_s
             )
 

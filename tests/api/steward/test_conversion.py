@@ -31,11 +31,13 @@ class Converter:
     def __init__(self, o: LocalOperations, epoch: int) -> None:
         self._epoch = epoch
         self.repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
-        self.conversion = BucketConversion(o.meta, o.disks.nodes, o.disks.config.timings, self.repair.check_soon)
+        self.conversion = BucketConversion(
+            o.meta, o.disks.nodes, o.disks.config.timings, self.repair.schedule_check_of_all_chunks
+        )
 
     async def settle(self) -> None:
         """Convert everything, and bring all replicas to where they belong."""
-        await self.conversion.convert(self._epoch)
+        await self.conversion.convert_pending_buckets(self._epoch)
         while not await self.repair.repair_all(self._epoch):
             pass
 
@@ -96,7 +98,7 @@ async def test_an_upload_that_began_before_the_change_succeeds(tmp_path: Path) -
             assert row.scheme == Replicated(before)
             data = random_bytes(DATA_BYTES)
             await set_copies(o, after)
-            o.do.buckets.cache_row(row, inf)  # as in the cache of another API process
+            o.do.buckets.cache_bucket_row(row, inf)  # as in the cache of another API process
             await o.put(f"late{after}", data)
             await converter.settle()
             assert await o.get(f"late{after}") == data
@@ -131,10 +133,10 @@ async def test_a_failed_step_is_repeated_and_a_replaced_steward_stops(tmp_path: 
 
         o.meta.after = once(ConvertChunks, fail)
         with pytest.raises(Unavailable):
-            await converter.conversion.convert(s.epoch)
-        assert await converter.conversion.convert(s.epoch) == 3
+            await converter.conversion.convert_pending_buckets(s.epoch)
+        assert await converter.conversion.convert_pending_buckets(s.epoch) == 3
         with pytest.raises(Refused) as refused:
-            await converter.conversion.convert(s.epoch + 1)
+            await converter.conversion.convert_pending_buckets(s.epoch + 1)
         assert refused.value.code == "StaleSteward"
 
 

@@ -5,7 +5,7 @@ from collections import Counter
 import trio
 from msgspec.structs import replace
 
-from api.core.data.coding.placement import home_disks
+from api.core.data.coding.placement import preferred_disks_for_stripe
 from api.steward.disk_attributes import drive_label_changes, sync_disk_attributes
 from cluster.limits import GIB
 from cluster.placement import Placement
@@ -61,7 +61,10 @@ def test_labels_move_only_crowded_chunks_and_outlast_a_boot_and_a_silent_disk():
     assert not drive_label_changes(labelled, {disk_id: drive.upper() for disk_id, drive in drives.items()})
     assert not drive_label_changes(labelled, dict([*drives.items()][1:]))
     for number in range(100):
-        before, after = (home_disks(bytes([number]), ErasureCoded(4, 2), Placement(some)) for some in (disks, labelled))
+        before, after = (
+            preferred_disks_for_stripe(bytes([number]), ErasureCoded(4, 2), Placement(some))
+            for some in (disks, labelled)
+        )
         assert Counter(map(drives.get, after))["x"] == 2
         assert after == before or Counter(map(drives.get, before))["x"] == 3
         replicas = Placement(labelled).order(bytes([number]))[:3]

@@ -66,7 +66,7 @@ async def test_an_unreferenced_chunk_is_deleted_from_every_disk_after_the_horizo
         await delete(o, "a")
         assert await s.round() == GarbageRoundCounts(references=1)
         await o.put("unrelated", b"small")
-        s.horizon.add_sample(o.meta.state.now_ms, o.meta.state.machine.revision())
+        s.horizon.add_revision_sample(o.meta.state.now_ms, o.meta.state.machine.revision())
         o.meta.state.now_ms += HOUR_MS - 1
         assert await s.round() == GarbageRoundCounts()
         assert sorted(replicas(o).values()) == [3, 3]
@@ -87,7 +87,7 @@ async def test_while_a_disk_is_nearly_full_a_deleted_object_is_collected_within_
         s.collector = s.with_timings()
         minutes = 0
         while replicas(o):
-            s.horizon.add_sample(o.meta.state.now_ms, o.meta.state.machine.revision(), nearly_full=True)
+            s.horizon.add_revision_sample(o.meta.state.now_ms, o.meta.state.machine.revision(), nearly_full=True)
             await s.round()
             o.meta.state.now_ms += 60_000
             minutes += 1
@@ -416,13 +416,13 @@ async def test_an_idle_steward_collects_on_time_with_few_rounds(tmp_path, monkey
         await stored(o, "a")
         await delete(o, "a")
         worker, rounds, minute, collected = s.with_timings(horizon_s=3600).worker(s.epoch), [], 0, []
-        monkeypatch.setattr(garbage_collector, "idle_since", lambda: -1)
+        monkeypatch.setattr(garbage_collector, "process_idle_since", lambda: -1)
         clock = SimpleNamespace(**vars(trio) | {"current_time": lambda: 1e9 + 60 * minute})
         monkeypatch.setattr(garbage_collector, "trio", clock)
         for minute in range(180):
             before = len(o.meta.commits)
             await worker.step()
-            s.horizon.add_sample(o.meta.state.now_ms + 1, o.meta.state.machine.revision())
+            s.horizon.add_revision_sample(o.meta.state.now_ms + 1, o.meta.state.machine.revision())
             o.meta.state.now_ms += 60_000
             rounds += [minute] * (len(o.meta.commits) > before)
             collected += [minute] * (not replicas(o))

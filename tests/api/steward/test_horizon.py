@@ -12,8 +12,8 @@ HOUR_MS = 3_600_000
 def test_the_horizon_is_the_newest_revision_that_is_old_enough() -> None:
     horizon = Horizon(1000)
     for at_ms, revision in ((5000, 10), (5500, 20), (6000, 30)):
-        horizon.add_sample(at_ms, revision)
-    assert [horizon.revision_at(now) for now in (5999, 6000, 6499, 6500, 6999, 7000, 10**9)] == [
+        horizon.add_revision_sample(at_ms, revision)
+    assert [horizon.horizon_revision_at(now) for now in (5999, 6000, 6499, 6500, 6999, 7000, 10**9)] == [
         0,
         10,
         10,
@@ -25,14 +25,14 @@ def test_the_horizon_is_the_newest_revision_that_is_old_enough() -> None:
 
 
 def test_nothing_is_known_before_the_first_sample() -> None:
-    assert Horizon(0).revision_at(10**12) == 0
+    assert Horizon(0).horizon_revision_at(10**12) == 0
 
 
 def test_a_time_estimate_that_runs_back_makes_no_revision_look_older() -> None:
     horizon = Horizon(1000)
-    horizon.add_sample(5000, 10)
-    horizon.add_sample(4000, 20)
-    assert [horizon.revision_at(now) for now in (5000, 5999, 6000)] == [0, 0, 20]
+    horizon.add_revision_sample(5000, 10)
+    horizon.add_revision_sample(4000, 20)
+    assert [horizon.horizon_revision_at(now) for now in (5000, 5999, 6000)] == [0, 0, 20]
 
 
 @given(
@@ -46,15 +46,15 @@ def test_dropped_samples_never_change_the_horizon(behind_ms: int, steps: list[tu
     for later_ms, more in steps:
         now, revision = now + later_ms, revision + more
         samples.append((now, revision))
-        horizon.add_sample(now, revision)
+        horizon.add_revision_sample(now, revision)
         old = [number for at_ms, number in samples if at_ms <= now - behind_ms]
-        assert horizon.revision_at(now) == (old[-1] if old else 0)
+        assert horizon.horizon_revision_at(now) == (old[-1] if old else 0)
 
 
 def test_samples_are_bounded() -> None:
     horizon = Horizon(HOUR_MS)
     for minute in range(10_000):
-        horizon.add_sample(minute * 60_000, minute)
+        horizon.add_revision_sample(minute * 60_000, minute)
     assert len(horizon._samples) <= 62
 
 
@@ -65,8 +65,8 @@ def test_the_horizon_trails_by_less_once_a_disk_was_nearly_full_for_that_time() 
     horizon = Horizon(HOUR_MS, 180_000)
     seen = []
     for minute in range(70):
-        horizon.add_sample(minute * 60_000, 100 + minute, nearly_full=minute >= 61)
-        seen.append(horizon.revision_at(minute * 60_000))
+        horizon.add_revision_sample(minute * 60_000, 100 + minute, nearly_full=minute >= 61)
+        seen.append(horizon.horizon_revision_at(minute * 60_000))
     assert seen[:60] == [0] * 60
     assert seen[60:] == [100, 101, 102, 103, 161, 162, 163, 164, 165, 166]
 
@@ -74,9 +74,9 @@ def test_the_horizon_trails_by_less_once_a_disk_was_nearly_full_for_that_time() 
 def test_the_longer_time_applies_again_when_there_is_space() -> None:
     horizon = Horizon(1000, 100)
     for at_ms, nearly_full in ((0, True), (100, True), (200, True), (300, False), (400, True)):
-        horizon.add_sample(at_ms, at_ms + 1, nearly_full=nearly_full)
+        horizon.add_revision_sample(at_ms, at_ms + 1, nearly_full=nearly_full)
         assert horizon.nearly_full == nearly_full
-        assert horizon.revision_at(at_ms) == {100: 1, 200: 101}.get(at_ms, 0)
+        assert horizon.horizon_revision_at(at_ms) == {100: 1, 200: 101}.get(at_ms, 0)
 
 
 @given(steps=st.lists(st.tuples(st.integers(0, 20), st.integers(0, 5), st.booleans()), max_size=60))
@@ -90,13 +90,13 @@ def test_no_revision_from_before_a_disk_was_nearly_full_expires_early(steps: lis
         now, revision = now + later_ms, revision + more
         samples.append((now, revision))
         full_since = (now if full_since is None else full_since) if nearly_full else None
-        horizon.add_sample(now, revision, nearly_full=nearly_full)
+        horizon.add_revision_sample(now, revision, nearly_full=nearly_full)
         old = [
             number
             for at_ms, number in samples
             if at_ms <= now - 50 or (full_since is not None and full_since <= now - 10 and at_ms <= now - 10)
         ]
-        assert horizon.revision_at(now) == max(old, default=0)
+        assert horizon.horizon_revision_at(now) == max(old, default=0)
 
 
 def test_rounds_are_frequent_enough_for_the_time_in_force() -> None:

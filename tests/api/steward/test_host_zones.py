@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.steward.host_zones import disks_with_merged_zones, would_stop_writes
+from api.steward.host_zones import disks_with_merged_zones, merge_would_stop_writes
 from metaraft.protocol.model import Disk, ErasureCoded, Replicated, Scheme
 
 
@@ -57,4 +57,4 @@ def test_a_zone_that_an_operator_has_named_stays() -> None:
     ],
 )
 def test_zones_are_not_merged_while_that_would_stop_writes(scheme: Scheme, disks: list[Disk], stops: bool) -> None:
-    assert would_stop_writes([scheme], disks, disks_with_merged_zones(disks)) == stops
+    assert merge_would_stop_writes([scheme], disks, disks_with_merged_zones(disks)) == stops

@@ -86,7 +86,7 @@ async def test_neither_the_filter_nor_ranges_change_what_a_scan_finds(seed):
         expected = await findings(site, rules, [b""], read_all)
         assert await findings(site, rules, [b""], read) == expected
         first = await scan.scan_next_step(read, "b", rules, b"", site.meta.state.now_ms)
-        ranges = () if first.cursor is None else await scan.split_scan(read, "b", rules, first.cursor)
+        ranges = () if first.cursor is None else await scan.split_scan_into_key_ranges(read, "b", rules, first.cursor)
         due, rows = await findings(site, rules, ranges, read)
         assert (first.due + due, first.rows + rows) == expected
         found += len(expected[0])

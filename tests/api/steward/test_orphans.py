@@ -46,7 +46,7 @@ def orphan_sweep(o: LocalOperations) -> OrphanSweep:
 
 async def sweep(o: LocalOperations) -> int:
     """Sweep all disks."""
-    return sum([await orphan_sweep(o).sweep(node) for node in o.disks.nodes.up()])
+    return sum([await orphan_sweep(o).delete_orphans_on_disk(node) for node in o.disks.nodes.up()])
 
 
 async def interrupted_write(o: LocalOperations, key: str) -> bytes:
@@ -110,7 +110,7 @@ async def test_an_orphan_that_is_referenced_just_before_its_deletion_is_kept(
             return await delete_chunks(ids, horizon, deadline=deadline)
 
         monkeypatch.setattr(client, "delete", write_first)
-        assert await orphan_sweep(o).sweep(client) == 0
+        assert await orphan_sweep(o).delete_orphans_on_disk(client) == 0
         await assert_whole(o, "again", data)
         assert sorted(replicas(o).values()) == [3]
 
@@ -180,7 +180,7 @@ async def test_a_sweep_for_another_disk_is_refused(tmp_path: Path) -> None:
             await nursery.start(client.run)
             with trio.fail_after(60):
                 await client.wait_connected()
-            await refusal("WrongDisk", orphan_sweep(o).sweep(client))
+            await refusal("WrongDisk", orphan_sweep(o).delete_orphans_on_disk(client))
             nursery.cancel_scope.cancel()
         await assert_whole(o, "a", data)
         assert replicas(o) != Counter()

@@ -82,7 +82,7 @@ async def test_small_objects_move_only_if_the_rules_say_so(minimum, conditions, 
     configuration = stored.decode(site.meta.state.ask(GetLifecycle("b")))
     rules = Rules(replace(configuration, transition_default_minimum_object_size=minimum), DAY_MS)
     for size, classes in ((TRANSITION_BYTES_MIN - 1, small), (TRANSITION_BYTES_MIN, [IA, GLACIER])):
-        assert [one.storage_class for one in rules.current_transitions("a", 0, size, {})] == classes
+        assert [one.storage_class for one in rules.current_version_transitions("a", 0, size, {})] == classes
 
 
 async def test_apply_skips_a_transition_whose_facts_have_changed():

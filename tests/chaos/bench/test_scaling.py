@@ -79,7 +79,7 @@ async def test_loaded_keys_have_the_right_usage_and_set_hash(tmp_path: Path, mon
     monkeypatch.setattr(bulk_load, "KEYS_PER_TRANSACTION", 300)
     roles = ClusterProcesses(tmp_path)
     load = await BulkLoad.begin(roles)
-    load.grow_to(1000)
+    load.grow_to_key_count(1000)
     load.install_on_members()
     async with roles.running(), connect_to_cluster(roles.config) as (meta, _):
         found = await meta.read(GetBucket("default"), deadline=trio.current_time() + 30)

@@ -27,18 +27,18 @@ def site() -> ClusterUnderTest:
 
 async def test_enough_processes_stay_without_a_fault_to_serve(autojump_clock: trio.testing.MockClock) -> None:
     found = site()
-    assert len(found.fault_candidates()) == 16
+    assert len(found.processes_eligible_for_fault()) == 16
     with found.recording_fault("kill", "meta-1", ["meta-1"]), found.recording_fault("pause", "chunk-1", ["chunk-1"]):
-        assert not any(name.startswith("meta") for name in found.fault_candidates())
-        assert [name for name in found.fault_candidates() if name.startswith("chunk")] == [
+        assert not any(name.startswith("meta") for name in found.processes_eligible_for_fault())
+        assert [name for name in found.processes_eligible_for_fault() if name.startswith("chunk")] == [
             "chunk-2",
             "chunk-3",
             "chunk-4",
         ]
         with found.shielding_from_faults(["chunk-2"]):
-            assert not any(name.startswith("chunk") for name in found.fault_candidates())
+            assert not any(name.startswith("chunk") for name in found.processes_eligible_for_fault())
         await trio.sleep(2)
-    assert len(found.fault_candidates()) == 16
+    assert len(found.processes_eligible_for_fault()) == 16
     assert [(fault.kind, fault.what, (fault.end or 0) - fault.begin) for fault in found.faults] == [
         ("kill", "meta-1", 2),
         ("pause", "chunk-1", 2),

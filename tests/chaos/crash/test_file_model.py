@@ -68,14 +68,16 @@ def test_states_have_the_same_identity_only_if_they_are_equal() -> None:
     files = FileSystemModel({A: b"."})
     files.write(A, 0, b"1")
     first = {
-        files.state_key(choice): files.contents_after_crash(choice) for choice in files.crash_outcomes(Random(1), 0)
+        files.crash_state_key(choice): files.contents_after_crash(choice)
+        for choice in files.crash_outcomes(Random(1), 0)
     }
     files.write(A, 0, b"2")
     second = {
-        files.state_key(choice): files.contents_after_crash(choice) for choice in files.crash_outcomes(Random(1), 0)
+        files.crash_state_key(choice): files.contents_after_crash(choice)
+        for choice in files.crash_outcomes(Random(1), 0)
     }
     for identity in first.keys() & second.keys():
         assert first[identity] == second[identity]
-    assert files.state_key(CrashOutcome(frozenset())) in first.keys() & second.keys()
+    assert files.crash_state_key(CrashOutcome(frozenset())) in first.keys() & second.keys()
     files.sync(A, files.last_change_number)
-    assert files.state_key(CrashOutcome(frozenset())) not in first
+    assert files.crash_state_key(CrashOutcome(frozenset())) not in first

@@ -9,7 +9,7 @@ import pytest
 from chaos.crash import search as crash_states
 from chaos.crash.check import RecoveredState, ReferenceEntry, describe_lost_state
 from chaos.crash.file_model import FileSystemModel
-from chaos.crash.search import Recording, Report
+from chaos.crash.search import Report, StraceRecording
 
 pytestmark = pytest.mark.probe
 
@@ -17,20 +17,20 @@ OPERATIONS = 24
 
 
 @pytest.fixture(scope="module")
-def recording() -> Iterator[Recording]:
+def recording() -> Iterator[StraceRecording]:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
-        recorded = Recording(Path(folder), OPERATIONS)
+        recorded = StraceRecording(Path(folder), OPERATIONS)
         recorded.record_workload()
         yield recorded
 
 
-def search(recording: Recording, states_max: int | None, kind: type[FileSystemModel] = FileSystemModel) -> Report:
+def search(recording: StraceRecording, states_max: int | None, kind: type[FileSystemModel] = FileSystemModel) -> Report:
     return crash_states.check_crash_states(
         recording, subsets=2, seed=7, states_max=states_max, say=lambda text: None, kind=kind
     )
 
 
-def test_crash_states_open_with_everything_acknowledged(recording: Recording) -> None:
+def test_crash_states_open_with_everything_acknowledged(recording: StraceRecording) -> None:
     report = search(recording, 150)
     assert report.violations == []
     assert report.distinct > 75
@@ -57,7 +57,7 @@ class UnsyncedStore(FileSystemModel):
 
 
 @pytest.mark.parametrize("kind", [UnsyncedJournal, UnsyncedStore])
-def test_the_search_detects_missing_syncs(recording: Recording, kind: type[FileSystemModel]) -> None:
+def test_the_search_detects_missing_syncs(recording: StraceRecording, kind: type[FileSystemModel]) -> None:
     assert search(recording, 60, kind).violations
 
 
@@ -84,7 +84,7 @@ def test_crash_states_of_200_operations_open_with_everything_acknowledged(
     states_max: int | None, distinct: int
 ) -> None:
     with tempfile.TemporaryDirectory(prefix="tl") as folder:
-        recorded = Recording(Path(folder), 200)
+        recorded = StraceRecording(Path(folder), 200)
         recorded.record_workload()
         report = crash_states.check_crash_states(
             recorded, subsets=4, seed=11, states_max=states_max, say=lambda text: None

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 import trio
 
-from chaos.faults.disk_errors import tracer_pid_of, wait_for_member_exit
+from chaos.faults.disk_errors import read_tracer_pid, wait_for_member_exit
 
 
 @pytest.fixture
@@ -20,7 +20,7 @@ def running() -> Iterator[subprocess.Popen[bytes]]:
 
 async def test_a_serving_member_without_tracer_is_an_error(running: subprocess.Popen[bytes]) -> None:
     with pytest.raises(RuntimeError, match="does not trace"):
-        await wait_for_member_exit(running, is_serving=lambda: True, traced=lambda: tracer_pid_of(running.pid) != 0)
+        await wait_for_member_exit(running, is_serving=lambda: True, traced=lambda: read_tracer_pid(running.pid) != 0)
 
 
 async def test_a_traced_member_that_still_serves_did_not_reach_the_call(running: subprocess.Popen[bytes]) -> None:

@@ -56,7 +56,7 @@ async def test_bytes_pass_unchanged_both_ways() -> None:
 
 async def test_held_bytes_arrive_late_and_complete() -> None:
     async with echo_behind() as (proxy, port), await trio.open_tcp_stream("127.0.0.1", port) as stream:
-        proxy.back.hold()
+        proxy.back.hold_back_data()
         await stream.send_all(b"one")
         with trio.move_on_after(0.1) as waited:
             await received(stream, 1)
@@ -124,7 +124,7 @@ async def test_a_call_that_times_out_behind_a_long_message_does_not_interrupt_it
     async with running(world.service, "tls") as pair:
         proxy, channel = await behind_proxy(pair)
         proxy.forward.bytes_per_s = 64 * KIB
-        assert channel.post_nowait(NOTE, bytes(2 * MIB))
+        assert channel.send_one_way_nowait(NOTE, bytes(2 * MIB))
         with pytest.raises((OutcomeUnknown, Unavailable), match="before the"):
             await channel.call(ECHO, b"", deadline=soon(1))
         with trio.fail_after(60):  # it takes 32 s

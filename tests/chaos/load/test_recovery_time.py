@@ -30,9 +30,9 @@ async def test_a_write_that_began_before_the_fault_does_not_end_the_silence(auto
 
 def test_a_recovery_that_does_not_last_is_a_gap() -> None:
     progress = progress_of((0, 1), (1, 1.1), (1.2, 1.3), (6, 7), (7, 7.5))
-    assert progress.longest_gap_s(1.05, 7.6) == pytest.approx(5.7)
-    assert progress.longest_gap_s(7.1, 9) == pytest.approx(1.5)
-    assert progress.longest_gap_s(1.4, 5) == pytest.approx(3.6)
+    assert progress.longest_gap_between_writes_s(1.05, 7.6) == pytest.approx(5.7)
+    assert progress.longest_gap_between_writes_s(7.1, 9) == pytest.approx(1.5)
+    assert progress.longest_gap_between_writes_s(1.4, 5) == pytest.approx(3.6)
 
 
 def test_latency_includes_writes_that_began_in_the_interval_and_ended_after_it() -> None:
@@ -44,5 +44,5 @@ def test_latency_includes_writes_that_began_in_the_interval_and_ended_after_it()
 
 def test_the_served_share_counts_slots_with_an_acknowledgement() -> None:
     progress = progress_of((0, 0.1), (0, 0.2), (0, 0.3), (0.8, 0.9))
-    assert progress.available_share(0, 1) == pytest.approx(0.75)
-    assert progress.available_share(1, 2) == 0
+    assert progress.share_of_time_with_writes(0, 1) == pytest.approx(0.75)
+    assert progress.share_of_time_with_writes(1, 2) == 0

@@ -9,8 +9,8 @@ import pytest
 from chaos.load.serializability import (
     INITIAL_VALUE,
     Transaction,
-    effective_transactions,
     find_serializability_violation,
+    transactions_that_took_effect,
 )
 
 
@@ -84,7 +84,7 @@ def test_a_contradiction_names_only_the_transactions_of_its_cycle():
 
 def test_an_unknown_outcome_counts_once_and_only_if_it_was_seen():
     seen, unseen, reader = write(0, None, **BOTH), write(0, None, c=(0, 1)), read(8, 9, a=1, b=1, c=0)
-    assert effective_transactions([seen, unseen, reader]) == [reader, seen]
+    assert transactions_that_took_effect([seen, unseen, reader]) == [reader, seen]
 
 
 def is_explained(history, values=None):

@@ -157,7 +157,7 @@ def rule_the_end_of_a_process_spares_the_descriptors_that_it_has_given_up():
     reused = [posix.open(drive.folder, os.O_RDONLY) for _ in range(2)]
     WORLD.send_signal(process, signal.SIGKILL)
     time.sleep(1)
-    assert [files.drive_of(fd) for fd in reused] == [drive, drive]
+    assert [files.drive_of_file(fd) for fd in reused] == [drive, drive]
 
 
 def rule_a_cut_link_holds_bytes_back_until_the_keep_alive_ends():

@@ -1,7 +1,7 @@
 """What finds each mutant: the seed that did it last, the number of seeds that must suffice, and the invariant."""
 
 from chaos.sim.mutants import search
-from chaos.sim.simulate_absence import simulate_absence
+from chaos.sim.simulate_absence import simulate_absent_member
 
 LAST_SEEDS = {
     "accepts old acknowledgements": 1,
@@ -125,7 +125,7 @@ def module_of(mutant):
 def seeds_of(mutant):
     """The seeds within which the mutant must be found. The one that last found it comes first."""
     count = SEEDS_MAX.get(mutant.name) or SEEDS_MAX.get(module_of(mutant), search.SEEDS)
-    seeds = range(1 if mutant.simulate is simulate_absence else count)
+    seeds = range(1 if mutant.simulate is simulate_absent_member else count)
     return sorted(seeds, key=lambda seed: seed != LAST_SEEDS.get(mutant.name))
 
 

@@ -19,7 +19,7 @@ from chaos.sim.cluster.environment import (
     SCRIPTED_SIZE,
     TAIL_BYTES,
     TAIL_BYTES_MAX,
-    log_retention_allowance,
+    log_retention_limits,
 )
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.workload import Request, Workload
@@ -43,7 +43,7 @@ class Absence(LateSnapshot):
     success_counter = "long absences"
 
     def _connect_to_leader(self) -> None:
-        self.succeed(0.0)
+        self.finish_as_success(0.0)
 
 
 class StaleReader(StaleReads):
@@ -63,7 +63,7 @@ class Restart(Scenario):
         for slot in self.followers:
             self.cluster.members[slot].kill(power_cut=False)
             self.cluster.members[slot].start()
-        self.succeed(0.5)
+        self.finish_as_success(0.5)
 
 
 class Alternating(Workload):
@@ -92,13 +92,13 @@ def idle_cluster(seed: int, transcript: Transcript | None) -> Cluster:
     cluster = Cluster(World(seed, transcript or Transcript()), SCRIPTED_SIZE, scripted=True)
     cluster.limits = msgspec.structs.replace(cluster.limits, journal_segment_bytes=2 * KIB)
     cluster.second_batch_min = 1  # two commands get an entry each
-    cluster.allowances = dict.fromkeys(cluster.slots, log_retention_allowance(TAIL_BYTES_MAX))
+    cluster.allowances = dict.fromkeys(cluster.slots, log_retention_limits(TAIL_BYTES_MAX))
     for client in cluster.clients:
         client.stopping = True
     cluster.world.run(0.5)
-    cluster.heal_and_check()
-    cluster.network.slow_down(cluster.slots, SCRIPTED_DELAY_S, 0.0)  # healing made the links fast
-    cluster.allowances[cluster.agreed_leader()] = log_retention_allowance(TAIL_BYTES)
+    cluster.heal_faults_and_check_recovery()
+    cluster.network.set_latency_between_hosts(cluster.slots, SCRIPTED_DELAY_S, 0.0)  # healing made the links fast
+    cluster.allowances[cluster.leader_followed_by_all()] = log_retention_limits(TAIL_BYTES)
     return cluster
 
 
@@ -111,12 +111,12 @@ def play(scenario: type[Scenario], seed: int, timeout_s: float = 3.0, transcript
             client.stopping = True
             client.start_final_call()  # its response tells the client the leader and the state time
         assert cluster.run_until(
-            10, lambda: all(client.idle for client in cluster.clients) and not cluster.describe_divergence()
+            10, lambda: all(client.idle for client in cluster.clients) and not cluster.describe_member_differences()
         )
-        scenario(cluster, cluster.agreed_leader(), lambda: ended.append(True)).begin()
+        scenario(cluster, cluster.leader_followed_by_all(), lambda: ended.append(True)).begin()
         for number, client in enumerate(cluster.clients):
             client.stopping = False
             cluster.world.schedule(0.005 * number, client.start_next_call)
         assert cluster.run_until(60, lambda: bool(ended))
-        cluster.heal_and_check()
+        cluster.heal_faults_and_check_recovery()
     return cluster.checker.counts

@@ -73,7 +73,7 @@ def test_each_sweep_covers_the_next_part_of_a_large_disk(is_replaced, monkeypatc
 
         async def read(query, deadline):
             looked_up.append(query.chunk_ids[0])
-            return site.state.answer(query)
+            return site.state.answer_query(query)
 
         meta = SimpleNamespace(read=read, state_time_ms=0)
         sweep = None
@@ -82,7 +82,7 @@ def test_each_sweep_covers_the_next_part_of_a_large_disk(is_replaced, monkeypatc
                 meta.state_time_ms += 4 * 3_600_000
                 sweep = orphans.OrphanSweep(meta, site.nodes, Timings())
             looked_up.clear()
-            await sweep.sweep(site.nodes.up()[0])
+            await sweep.delete_orphans_on_disk(site.nodes.up()[0])
             assert looked_up == ids[8 * part : 8 * part + 8]
 
     assert scenarios.simulate(0, scenario=scenario).broken == ""

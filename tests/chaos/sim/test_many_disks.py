@@ -55,7 +55,7 @@ def test_the_status_gets_the_present_state_of_all_daemons_even_if_one_hangs():
             hung = next(state.name for state in nodes.status() if not state.status.chunks)
             site.daemons[hung].paused_until = float("inf")
             began = trio.current_time()
-            await nodes.polls.poll_all()
+            await nodes.polls.poll_skipped_daemons()
             assert trio.current_time() <= began + 1
             assert [state.name for state in nodes.status() if not state.status.chunks] == [hung]
             await trio.sleep(SUSPECT_S)
@@ -74,7 +74,7 @@ def test_a_daemon_that_restarts_or_fails_a_request_is_polled_without_its_turn():
                 assert state_of(nodes, name).status.boot == daemon.seen.boot
                 await trio.sleep(1)
                 daemon.failed = True
-                nodes.back_off(nodes.node(daemon.disk.disk_id))
+                nodes.back_off_from_daemon(nodes.node(daemon.disk.disk_id))
                 await trio.sleep(1.5)
                 assert state_of(nodes, name).status.state == "failed"
 
@@ -109,7 +109,7 @@ def test_the_best_disks_for_a_chunk_begin_the_order_of_all_that_are_up():
             assert [disk.node for disk in space.disks if not disk.weight] == ["node4"]
             up, lengths = [disk for disk in space.disks if disk.node != "node3"], set()
             for number in range(100):
-                best = [node.name for node in nodes.write_candidates(bytes([number]), space, count=8)]
+                best = [node.name for node in nodes.candidate_daemons_for_write(bytes([number]), space, count=8)]
                 assert best == [disk.node for disk in rank_disks(bytes([number]), up)][: len(best)]
                 lengths.add(len(best))
             assert lengths == {8, DISKS - 2}

@@ -67,7 +67,7 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
     for mutant in MUTANTS:
         places = [(mutant.owner, mutant.attribute), *((owner, attribute) for owner, attribute, _ in mutant.also)]
         original = [vars(owner)[attribute] for owner, attribute in places]
-        with mutant.planted():
+        with mutant.patched_into_product():
             assert all(vars(owner)[name] is not each for (owner, name), each in zip(places, original, strict=True))
         assert all(vars(owner)[name] is each for (owner, name), each in zip(places, original, strict=True))
 
@@ -77,7 +77,7 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
 def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
     assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
     (mutant,) = search.mutants_by_name([name])
-    with mutant.planted(), pytest.raises(Violation, match=f"^{invariant}: "):
+    with mutant.patched_into_product(), pytest.raises(Violation, match=f"^{invariant}: "):
         play(scenario, 1, timeout_s)
 
 

@@ -92,7 +92,7 @@ def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.Monkey
     def commit_all(member: RaftEngine) -> None:
         member._SyncObj__raftCommitIndex = member.log.last_index
 
-    monkeypatch.setattr(RaftEngine, "advance_commit", commit_all)
+    monkeypatch.setattr(RaftEngine, "advance_commit_index", commit_all)
     reports: list[str] = []
     tally = run(range(1), until=float("inf"), seconds=FAULTS_S, echo=reports.append)
     assert tally.broken["0"].startswith("durability: ")

@@ -25,15 +25,15 @@ def test_only_a_header_that_a_fault_has_hit_counts_as_corrupt_instead_of_missing
         assert store.put_many([as_chunk(body)], 1) == [None]
     kept = DurableObjectsClient(SimpleNamespace(seed=1, servers=[None], disks=lambda: disks))
     kept.bodies["/kept/1"], missing = body, ("/kept/1 is only in ['b', 'c']", "")
-    assert kept.inspect_drives() == ("", "")
+    assert kept.find_replica_problems() == ("", "")
 
     (replica,) = list_replicas(disks[0])
     overwrite(replica.path, replica.start, bytes(replica.offset - replica.start))
-    assert kept.inspect_drives() == missing
+    assert kept.find_replica_problems() == missing
     kept.corrupted_replicas.append(replica)
-    assert kept.inspect_drives() == ("", "a record of /kept/1 has a corrupt header")
+    assert kept.find_replica_problems() == ("", "a record of /kept/1 has a corrupt header")
     replica.path.unlink()
-    assert kept.inspect_drives() == missing
+    assert kept.find_replica_problems() == missing
 
 
 async def test_the_backups_of_an_emptied_host_are_verified_once_it_has_joined_again(tmp_path, autojump_clock):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chunkd.protocol.slow_detector import AVOID_SLOW_DAEMON_S, SlowDetector
+from chunkd.protocol.slow_detector import AVOID_SLOW_DAEMON_S, SlowDaemonDetector
 
 SLOW, FAST, CANCELLED = (1.0, 0.01, True), (0.01, 0.01, True), (0.01, 0.01, False)
 
@@ -20,7 +20,7 @@ SLOW, FAST, CANCELLED = (1.0, 0.01, True), (0.01, 0.01, True), (0.01, 0.01, Fals
     ],
 )
 def test_puts_one_after_another(puts: list[tuple[float, float, bool]], is_slow: bool) -> None:
-    detector, now = SlowDetector(), 0.0
+    detector, now = SlowDaemonDetector(), 0.0
     for took_s, fastest_s, complete in puts:
         now += 5
         detector.record_put(now, took_s, fastest_s, complete=complete)
@@ -28,14 +28,14 @@ def test_puts_one_after_another(puts: list[tuple[float, float, bool]], is_slow: 
 
 
 def test_one_stall_counts_once() -> None:
-    detector = SlowDetector()
+    detector = SlowDaemonDetector()
     for _ in range(20):
         detector.record_put(10.0, 2.0, 0.01, complete=True)
     assert not detector.is_slow(10.0)
 
 
 def test_a_slow_daemon_is_tried_again_and_one_slow_put_is_enough_then() -> None:
-    detector = SlowDetector()
+    detector = SlowDaemonDetector()
     for now in (2.0, 4.0, 6.0):
         detector.record_put(now, 1.0, 0.01, complete=True)
     assert not detector.is_slow(6.0 + AVOID_SLOW_DAEMON_S)

@@ -88,7 +88,7 @@ def test_a_store_serves_and_keeps_its_capacity_before_it_has_listed_its_files(tm
         before = store.has_chunks([NAME, *NEIGHBOURS[:3]]), store.capacity.total_and_free_bytes()
         assert (store.is_loading, before[0]) == (True, [True, False, False, True])
         disk.release.set()
-        store.wait_loaded()
+        store.wait_until_chunks_listed()
         assert (store.has_chunks([NAME, *NEIGHBOURS[:3]]), store.capacity.total_and_free_bytes(), store.count) == (
             *before,
             119,

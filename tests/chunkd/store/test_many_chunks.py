@@ -87,7 +87,7 @@ def test_neither_the_first_requests_nor_a_listing_read_more_on_a_larger_disk(tmp
     with closing(open_disk(tmp_path, disk, loaded=False)) as store:
         assert (read(store, name), read(store, put(store, b"new"))) == (b"first", b"new")
         served_s, served_cpu_s = time.monotonic() - began, time.thread_time() - began_cpu
-        store.wait_loaded()
+        store.wait_until_chunks_listed()
         loaded_s, began_cpu, listed, page, more = time.monotonic() - began, time.thread_time(), 0, [b""], True
         while more:
             page, more = store.list_page(1, page[-1], 1000)

@@ -65,7 +65,7 @@ class Packed:
     def size(self):
         return sum(path.stat().st_size for path in self.files("*"))
 
-    def has_content(self, name):
+    def has_content_to_read(self, name):
         return any(self.data[name][-32:] in path.read_bytes() for path in self.files())
 
     def place(self, name):
@@ -182,7 +182,7 @@ def test_a_corrupt_record_is_in_quarantine_until_it_is_stored_again(packed):
     flip(place.path, place.offset + BLOCK_BYTES)
     store.delete(deleted, 9)
     packed.compact_for_a_day()
-    assert not any(map(packed.has_content, deleted))
+    assert not any(map(packed.has_content_to_read, deleted))
     for _ in range(3):
         assert (store.quarantined_chunks(), store.renew([bad], 2), store.verify_and_quarantine(bad)) == (
             [bad],
@@ -236,7 +236,7 @@ def test_damage_that_a_scan_finds_counts_once_as_an_error_of_the_disk(packed):
     for place in (bad, deleted):
         flip(place.path, place.offset)
     store = packed.start()
-    store.packs.records_after(None, 0)  # the scrub scans the pack again
+    store.packs.next_records_to_scrub(None, 0)  # the scrub scans the pack again
     assert (store.quarantined_chunks(), store.health.errors) == ([bad.name], 1)
 
 
@@ -363,7 +363,7 @@ def test_deleted_content_leaves_within_30_days_and_the_trash_survives_that(packe
     store.delete([recent], 9)
     packed.compact_for_a_day()
     store.run_maintenance()
-    assert not packed.has_content(old)
+    assert not packed.has_content_to_read(old)
     packed.check(others)
     store.close()
     assert [restore_trash(tmp_path / "disk") for _ in range(2)] == [1, 0]
@@ -493,7 +493,7 @@ def test_a_loading_store_serves_and_reports_nothing_as_missing(packed, monkeypat
         with pytest.raises(Unavailable, match="still loading"):
             call(*arguments)
     release.set()
-    store.wait_loaded()
+    store.wait_until_chunks_listed()
     packed.check(packed.data)
     with pytest.raises(Refused, match="is not on this disk"):
         store.open_chunk((1, bytes(32)))

@@ -65,7 +65,7 @@ def test_entries_below_the_previous_horizon_are_replaced_by_a_floor():
     seen.record(A, 9)
     seen.record(B, 10)
     for horizon, entries in ((10, 2), (10, 2), (20, 1), (5, 1), (21, 0)):
-        seen.record_horizon(1, horizon)
+        seen.record_gc_horizon(1, horizon)
         assert (seen.count(), seen.upper_bound(A), seen.upper_bound(B)) == (entries, 9, 10)
 
 
@@ -77,6 +77,6 @@ def test_the_bound_is_never_too_low_and_is_exact_above_the_horizon(seed):
         chunk_id, revision = bytes(random.choices(b"ab", k=32)), now - random.randrange(100)
         seen.record((1, chunk_id), revision)
         highest[chunk_id[:8]] = max(revision, highest.get(chunk_id[:8], 0))
-        seen.record_horizon(1, now - 50 - random.randrange(20))
+        seen.record_gc_horizon(1, now - 50 - random.randrange(20))
         for prefix in (chunk_id[:8], random.choice([*highest])):
             assert highest[prefix] <= seen.upper_bound((1, prefix + bytes(24))) <= max(highest[prefix], now - 51)

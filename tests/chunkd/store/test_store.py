@@ -396,7 +396,7 @@ def test_concurrent_puts_of_many_chunks(store: Store) -> None:
 def test_a_file_that_was_put_back_is_not_reported_missing_once_it_was_looked_for(store: Store) -> None:
     back, gone = put(store, b"back"), (1, bytes(32))
     for name in (back, gone):
-        store.record_missing(name)
+        store.record_missing_chunk(name)
     assert (store.has_chunks([back, gone]), store.missing_chunks()) == ([True, False], [gone])
 
 

@@ -154,7 +154,7 @@ def test_nats_accepts_a_file_of_credentials(tmp_path):
 
 async def test_a_server_of_level_4_starts_without_its_target_in_redis(monkeypatch, capsys):
     async with running_site(steward=False, level=4) as site:
-        monkeypatch.setattr(steps, "local_root_access", lambda *_: site.operator)
+        monkeypatch.setattr(steps, "local_root_connection_settings", lambda *_: site.operator)
         await trio.to_thread.run_sync(
             steps.store_notification_targets, {"JOBS": {"url": "redis://127.0.0.1:1?list=a"}}, None, site
         )

@@ -32,7 +32,7 @@ def cause_events(roles: ClusterProcesses) -> None:
     http = Http(roles.access(operator=True))
     roles.stop("chunk-2")
     block_until(lambda: b'kind="node_down",process="api-1"} 0.0' not in http("GET", "/metrics").body)
-    roles.restart_and_resume_all()
+    roles.restart_or_resume_processes()
 
 
 @pytest.mark.clients

@@ -104,7 +104,7 @@ def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts, tmp
     assert "is being drained" in on_laptop("disk", "drain", "chunk-1", typed="y\n").stdout
     wait_for(lambda: disks()["chunk-1"]["chunks_left"] == 0)
     removed = on_laptop("disk", "remove", "chunk-1", "--yes").stdout
-    one.run(*shlex.split(re.search(rf"shell on {host_address(1)}: run `trilith (.*)`", removed)[1]))
+    one.run(*shlex.split(re.search(rf"shell on {host_address(1)} and run `trilith (.*)`", removed)[1]))
     assert "chunk-1" not in [node.name for node in load(one.folder / FILE_NAME).chunkd]
 
     browse(1, key, "http://127.0.0.1:9001")

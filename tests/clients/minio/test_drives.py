@@ -5,7 +5,7 @@ import shutil
 import pytest
 
 from api.client.s3 import S3Client
-from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
+from api.migration.minio.drives.survey import compute_minio_data_fingerprint, scan_minio_drives
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
 from cluster.errors import Refused
@@ -56,12 +56,12 @@ def test_an_upgraded_minio_with_earlier_formats_and_then_a_stale_drive(tmp_path)
     for drive in drives:
         for minor, key in enumerate(("plain/file", "plain/blocks", "versions/middle-null")):
             write_earlier_format(drive / key / "xl.meta", minor)
-    before = compute_fingerprint(Volume(drives, {}))
+    before = compute_minio_data_fingerprint(Volume(drives, {}))
     stale = shutil.copytree(drives[0], tmp_path / "stale")
     with running_minio(program("minio"), ["d{1...4}"], {}, tmp_path) as (access, mc), S3Client(access) as client:
         for *which, shown in facts["versions"]:
             assert not shown or shown_version(client, *which)["md5"] == shown["md5"]
-        assert compute_fingerprint(Volume(drives, {})) == before
+        assert compute_minio_data_fingerprint(Volume(drives, {})) == before
         client.call("DELETE", "/plain/a-b").body()
         client.send_bytes("PUT", "/plain/a", b"replaced", {}).body()
         mc("tag set old/plain/crc32 new=tag")

@@ -15,7 +15,7 @@ from timeit import timeit
 
 import pytest
 
-from chaos.bench.minio.workloads import WORKLOADS, build_client
+from chaos.bench.minio.workloads import WORKLOADS, compile_go_client
 from chaos.harness.processes import proportional_memory_bytes
 from cluster.limits import MIB
 from tests.clients.environments import program
@@ -106,7 +106,7 @@ def measure_switch(folder, server, state):
 @pytest.mark.parametrize("name", COUNTS)
 def test_a_takeover_beside_clients_that_put_the_same(name, tmp_path):
     program("go")
-    workload, count, client = WORKLOADS[name], COUNTS[name], build_client(tmp_path)
+    workload, count, client = WORKLOADS[name], COUNTS[name], compile_go_client(tmp_path)
     folder = filled_volume(Path(os.environ.get("TRILITH_MINIO_VOLUMES", tmp_path)), name)
     with Service(TRILITH, [folder], VARIABLES) as server:
         took_s, used_s, peak = start_of(server)

@@ -9,7 +9,7 @@ import pytest
 
 from cluster.errors import Refused
 from cluster.local import sudo
-from cluster.local.owner import act_as_owner, cluster_owner_stat, refuse_root_owned_files
+from cluster.local.owner import act_as_cluster_owner, cluster_owner_stat, refuse_root_owned_files
 from tests.folders import DISK, short_folder
 
 pytestmark = [
@@ -62,16 +62,16 @@ def test_root_keeps_its_permissions_only_for_the_paths_that_it_names(cluster):
 
     @in_fork
     def _():
-        act_as_owner(cluster)
+        act_as_cluster_owner(cluster)
         assert sudo.readable_input_path(private / "live").read_text() == "secret"
-        sudo.write_as_root(io.BytesIO(b"saved"), private / "output")
+        sudo.write_file_as_root(io.BytesIO(b"saved"), private / "output")
         sudo.give_folder_to_owner(cluster.parent / "new/disk")
         with pytest.raises(Refused, match="chown"):
             sudo.give_folder_to_owner(private)
         with pytest.raises(Refused, match="mount its drive"):
             sudo.give_drive_to_owner(cluster.parent / "unnamed")
         (link := cluster / "link").symlink_to(private)
-        for step in (sudo.readable_input_path, lambda file: sudo.write_as_root(io.BytesIO(), file)):
+        for step in (sudo.readable_input_path, lambda file: sudo.write_file_as_root(io.BytesIO(), file)):
             with pytest.raises(OSError, match="refusing to follow"):
                 step(link / "key")
         sudo.drop_root_permanently()
@@ -81,7 +81,7 @@ def test_root_keeps_its_permissions_only_for_the_paths_that_it_names(cluster):
     made = (private, private / "output", cluster.parent / "new", cluster.parent / "new/disk", cluster / "link")
     assert [one.lstat().st_uid for one in made] == [0, 0, 0, OWNER, OWNER]
     with pytest.raises(Refused, match="refusing to write as root through"):
-        act_as_owner(cluster / "link/new")
+        act_as_cluster_owner(cluster / "link/new")
 
 
 @pytest.mark.parametrize(("mode", "starts"), [(0o700, False), (0o700, True), (0o777, False), (0o777, True)])
@@ -92,7 +92,7 @@ def test_another_user_may_only_start_a_cluster_whose_modes_admit_it(cluster, mod
     def _():
         os.setuid(OTHER)
         with nullcontext() if starts and mode == 0o777 else pytest.raises(Refused, match=f"user {OWNER}; .* sudo"):
-            act_as_owner(cluster, starts=starts)
+            act_as_cluster_owner(cluster, starts=starts)
 
 
 def test_files_of_root_are_named_with_the_remedy(cluster):
@@ -101,6 +101,6 @@ def test_files_of_root_are_named_with_the_remedy(cluster):
 
     @in_fork
     def _():
-        act_as_owner(cluster)
+        act_as_cluster_owner(cluster)
         with pytest.raises(Refused, match=f"cluster.toml in .*, which root owns; .*chown -R {OWNER}"):
             refuse_root_owned_files(cluster)

@@ -84,7 +84,7 @@ def test_the_certificate_of_the_operator_replaces_the_ca(tmp_path: Path) -> None
     assert public.has_own_client_facing_ca(folder)
     public.install_certificate(folder, tmp_path / "both.pem", tmp_path / "both.pem")
     assert (folder / CERTIFICATE).read_bytes() == certificate  # everybody may read this file
-    assert public.read_public_files(folder).keys() == {CERTIFICATE, KEY}
+    assert public.read_client_facing_tls_files(folder).keys() == {CERTIFICATE, KEY}
 
 
 @pytest.mark.parametrize("name", ["", "a b", "a/b", "*", "ä.example"])
@@ -117,7 +117,10 @@ def test_the_neighbours_of_the_first_host_can_join(tmp_path, host, later):
 def test_a_ca_without_constraints_goes_on_certifying_any_name(tmp_path, monkeypatch):
     monkeypatch.setattr(public, "_build_name_constraints", lambda *_: public.x509.OCSPNoCheck())
     public.add_certificate_names(tmp_path, ["s3.example.com"])
-    assert (public.add_certificate_names(tmp_path, ["example.org"]), public.permitted_names(tmp_path)) == ([], None)
+    assert (public.add_certificate_names(tmp_path, ["example.org"]), public.names_permitted_by_ca(tmp_path)) == (
+        [],
+        None,
+    )
     handshake(trusting(tmp_path), serving(tmp_path), "example.org")
 
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.local.role_logs import last_logged_error, last_logged_reason, reason_in_last_line, rotate_if_large
+from cluster.local.role_logs import last_logged_error, last_logged_reason, reason_in_last_log_line, rotate_log_if_large
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ from cluster.local.role_logs import last_logged_error, last_logged_reason, reaso
     ],
 )
 def test_reason_is_that_of_the_last_line(log: bytes, reason: str, tmp_path: Path) -> None:
-    assert reason_in_last_line(log) == reason
+    assert reason_in_last_log_line(log) == reason
     (tmp_path / "x.log").write_bytes(log)
     assert last_logged_reason(tmp_path / "x.log") == reason
     assert last_logged_reason(tmp_path / "none.log") == ""
@@ -45,11 +45,11 @@ def test_log_that_is_too_large_is_rotated_while_it_is_written(tmp_path: Path) ->
     log = tmp_path / "api-1.log"
     with log.open("ab", buffering=0) as writer:
         writer.write(b"12345678")
-        rotate_if_large(log, 8)
+        rotate_log_if_large(log, 8)
         assert log.read_bytes() == b"12345678"
         writer.write(b"9")
-        rotate_if_large(log, 8)
+        rotate_log_if_large(log, 8)
         writer.write(b"new")
     assert log.read_bytes() == b"new"
     assert (tmp_path / "api-1.log.1").read_bytes() == b"123456789"
-    rotate_if_large(tmp_path / "none.log", 8)
+    rotate_log_if_large(tmp_path / "none.log", 8)

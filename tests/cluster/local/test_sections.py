@@ -5,7 +5,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_section, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_toml_section, load
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.restored import write_disk_section
@@ -76,7 +76,7 @@ def test_all_sections_can_be_removed(file: Path) -> None:
 )
 def test_a_section_is_removed_with_the_comments_that_touch_it(file: Path, name: str, comments: list[str]) -> None:
     one, two, three = (
-        dump_section("chunkd", msgspec.to_builtins(node), is_repeated=True).rstrip() for node in NODES[:3]
+        dump_toml_section("chunkd", msgspec.to_builtins(node), is_repeated=True).rstrip() for node in NODES[:3]
     )
     head, _, _ = file.read_text().partition("[[chunkd]]")
     sections = (

@@ -7,7 +7,7 @@ import pytest
 from api.client.known_clusters import remembered_and_service_clusters
 from cluster.errors import Refused
 from cluster.local import services
-from cluster.local.systemd import cluster_unit
+from cluster.local.systemd import cluster_systemd_unit
 
 
 @pytest.fixture
@@ -16,7 +16,7 @@ def cluster(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     (folder := tmp_path / "it's 50% $HOME").mkdir()
     (tmp_path / "store.service").write_text(
-        cluster_unit("/bin/trilith", str(folder), "trilith", [Path("/home/a disk")])
+        cluster_systemd_unit("/bin/trilith", str(folder), "trilith", [Path("/home/a disk")])
     )
     (tmp_path / "store.service.d").mkdir()
     return folder
@@ -40,7 +40,7 @@ def test_a_service_counts_once_it_has_a_cluster(cluster):
 )
 def test_a_folder_that_the_service_cannot_write_is_refused(cluster, drop_in, allowed, refused):
     cluster.with_name("store.service.d").joinpath("override.conf").write_text(f"[Service]\n{drop_in}\n")
-    services.refuse_outside_sandbox(cluster, Path(allowed))
-    services.refuse_outside_sandbox(cluster.parent, Path(refused))
+    services.refuse_folder_outside_sandbox(cluster, Path(allowed))
+    services.refuse_folder_outside_sandbox(cluster.parent, Path(refused))
     with pytest.raises(Refused, match="systemctl edit store"):
-        services.refuse_outside_sandbox(cluster, Path(refused))
+        services.refuse_folder_outside_sandbox(cluster, Path(refused))

@@ -19,11 +19,11 @@ from cluster.local.supervisor import (
     RUN_NAME,
     ExitStatus,
     Supervisor,
-    describe_exit,
+    describe_process_exit,
     hold_supervisor_lock,
-    request_removal,
-    request_start,
-    request_stop,
+    request_node_removal,
+    request_node_start,
+    request_node_stop,
     role_command,
 )
 from cluster.process import read_pid, write_pid
@@ -44,7 +44,7 @@ from tests.polling import until
     ],
 )
 def test_each_end_of_a_process_has_a_description(end: ExitStatus, text: str) -> None:
-    assert describe_exit(end) == text
+    assert describe_process_exit(end) == text
 
 
 def test_one_supervisor_at_a_time_has_the_folder(tmp_path: Path) -> None:
@@ -70,7 +70,7 @@ def test_a_start_request_does_not_kill_a_supervisor_that_has_no_children_yet(tmp
     before = signal.getsignal(signal.SIGUSR1)
     with hold_supervisor_lock(run):
         assert signal.getsignal(signal.SIGUSR1) is signal.SIG_IGN
-        assert request_start(run, "meta-1")
+        assert request_node_start(run, "meta-1")
     assert signal.getsignal(signal.SIGUSR1) is before
 
 
@@ -79,7 +79,7 @@ async def test_a_start_request_before_the_start_of_all_roles_is_dropped(tmp_path
     made = supervisor(tmp_path, Messages())
     run = tmp_path / "run"
     with hold_supervisor_lock(run):
-        request_start(run, "chunk-1")
+        request_node_start(run, "chunk-1")
         assert list(run.glob("*.start"))
         async with made.running():
             assert not list(run.glob("*.start"))
@@ -163,11 +163,11 @@ async def test_a_process_that_stays_down_is_started_on_request(tmp_path: Path, f
     script = "echo life >> lives; test $(wc -l < lives) != 1 || exit 78; echo up > second; exec sleep 600"
     made = supervisor(tmp_path, messages, folder, chunk=shell(script))
     run = tmp_path / RUN_NAME  # independent of the folder of the roles' files
-    assert not request_start(run, "chunk-1")  # no supervisor runs
+    assert not request_node_start(run, "chunk-1")  # no supervisor runs
     with hold_supervisor_lock(run):
         async with made.running():
             assert "is not restarted" in await messages.next()
-            assert request_start(run, "chunk-1")
+            assert request_node_start(run, "chunk-1")
             await until(lambda: (tmp_path / "second").exists() and not made.stopped_node_names)
             assert not list(run.glob("*.start"))
 
@@ -184,7 +184,7 @@ async def test_a_start_request_is_fulfilled_once_the_process_is_ready(tmp_path: 
         async with made.running():
             with trio.fail_after(60):
                 await until(lambda: child.process is not None)
-                request_start(run, "chunk-1")
+                request_node_start(run, "chunk-1")
                 await child.start_requested.wait()
             await trio.to_thread.run_sync((tmp_path / "serve").write_text, "x\n")
             await until(lambda: child.was_ready)
@@ -310,16 +310,16 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
     (tmp_path / FILE_NAME).write_text(dump(msgspec.structs.replace(known, chunkd=(*known.chunkd, added))))
     with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
-            request_start(run, "chunk-9")
+            request_node_start(run, "chunk-9")
             assert "chunk-9 is not started: no node is called" in await messages.next()
-            request_start(run, "chunk-2")
+            request_node_start(run, "chunk-2")
             await until(lambda: read_pid(run / "chunk-2.pid") is not None)
             for name in ("api-1", "chunk-9", "chunk-2"):
-                request_removal(run, name)
+                request_node_removal(run, name)
             assert await messages.next() == "chunk-2 was stopped and removed, as requested"
             assert read_pid(run / "chunk-2.pid") is None
             assert [child.name for child in made.children] == ["meta-1", "chunk-1", "api-1", "steward-1"]
-            request_removal(run, "meta-1")
+            request_node_removal(run, "meta-1")
             assert await messages.next() == "meta-1 was stopped and removed, as requested"
             assert [child.name for child in made.children] == ["chunk-1", "api-1", "steward-1"]
 
@@ -328,7 +328,7 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
 async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Path) -> None:
     messages, run = Messages(), tmp_path / "run"
     made = supervisor(tmp_path, messages, meta=shell("echo 1 > /dev/fd/$TRILITH_READY_FD; exec sleep 600"))
-    assert not request_stop(run, "meta-1")  # no supervisor runs
+    assert not request_node_stop(run, "meta-1")  # no supervisor runs
     run.mkdir()
     (run / "meta-1.stopped").touch()  # of an earlier supervisor
     with hold_supervisor_lock(run), trio.fail_after(60):
@@ -336,15 +336,15 @@ async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Pat
             for _ in range(2):
                 await until((run / "meta-1.ready").exists)
                 assert not (run / "meta-1.stopped").exists()
-                assert request_stop(run, "meta-1")
+                assert request_node_stop(run, "meta-1")
                 assert await messages.next() == "meta-1 is stopped, as requested"
                 assert (run / "meta-1.stopped").exists()
                 assert not (run / "meta-1.ready").exists()
                 assert read_pid(run / "meta-1.pid") is None
                 assert made.stopped_node_names == {"meta-1"}
-                request_start(run, "meta-1")
+                request_node_start(run, "meta-1")
             await until((run / "meta-1.ready").exists)
-            request_stop(run, "meta-1")  # ends with the others, although it waits
+            request_node_stop(run, "meta-1")  # ends with the others, although it waits
     assert [child.restarts for child in made.children] == [0, 0, 0, 0]
 
 
@@ -363,7 +363,13 @@ async def test_a_node_that_is_ending_can_be_ended_and_started_again(
     with hold_supervisor_lock(run), trio.fail_after(60):
         async with made.running():
             await trio.to_thread.run_sync(read_lines, tmp_path / "started", 1)
-            for ask in (request_removal, request_removal, request_start, request_removal, request_start):
+            for ask in (
+                request_node_removal,
+                request_node_removal,
+                request_node_start,
+                request_node_removal,
+                request_node_start,
+            ):
                 ask(run, "chunk-1")
                 await until(lambda: not [*run.glob("*.start"), *run.glob("*.end")])
             assert child in made.children
@@ -391,12 +397,12 @@ async def test_no_request_ends_the_supervisor(tmp_path: Path, monkeypatch: pytes
             }
             for text in ('format = 1\n[[chunkd]]\nname = "chu', "format = 1\nchunkd = 3"):
                 file.write_text(text)
-                request_start(run, "chunk-2")
+                request_node_start(run, "chunk-2")
                 while "chunk-2 is not started" not in await messages.next():
                     pass
             file.unlink()
             file.mkdir()
-            request_start(run, "c\udcff")
+            request_node_start(run, "c\udcff")
             while "Is a directory" not in await messages.next():
                 pass
             assert all(child.process is not None and child.process.poll() is None for child in made.children)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.local.systemd import cluster_unit, edge_unit, notify
+from cluster.local.systemd import cluster_systemd_unit, edge_systemd_unit, notify
 
 
 @pytest.mark.parametrize("name", ["store", "two words", "50%", "a$HOME", "it's", 'a "quoted" \\ name'])
@@ -16,7 +16,7 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
     shutil.copy("/bin/true", program)
     folder.mkdir()
     file = tmp_path / "trilith.service"
-    file.write_text(cluster_unit(str(program), str(folder), "root", [Path("/mnt/a-1/ü b"), folder / "meta-1"]))
+    file.write_text(cluster_systemd_unit(str(program), str(folder), "root", [Path("/mnt/a-1/ü b"), folder / "meta-1"]))
     lines = file.read_text().splitlines()
     assert {r"After=mnt-a\x2d1.mount", r"After=mnt-a\x2d1-\xc3\xbc\x20b.mount"} <= {*lines}
     assert {f"{key}=CAP_NET_BIND_SERVICE" for key in ("AmbientCapabilities", "CapabilityBoundingSet")} <= {*lines}
@@ -30,7 +30,10 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
 
 def test_only_the_unit_of_an_edge_forbids_the_call_that_opens_cached_files():
     """RestrictSUIDSGID= cannot see the mode of openat2, and so refuses the whole call."""
-    units = cluster_unit("/bin/trilith", "/srv/a", "a"), edge_unit("/bin/trilith", "/srv/a", "a", (), low_port=False)
+    units = (
+        cluster_systemd_unit("/bin/trilith", "/srv/a", "a"),
+        edge_systemd_unit("/bin/trilith", "/srv/a", "a", (), low_port=False),
+    )
     assert ["RestrictSUIDSGID=yes" in one.splitlines() for one in units] == [False, True]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cluster.local.weights import drive_bytes, weight_for_size
+from cluster.local.weights import file_system_size_bytes, placement_weight_for_size
 
 
 @pytest.mark.parametrize(
@@ -18,8 +18,8 @@ from cluster.local.weights import drive_bytes, weight_for_size
     ],
 )
 def test_a_weight_follows_the_size_on_the_scale_of_the_other_disks(size, others, weight):
-    assert weight_for_size(size, others) == weight
+    assert placement_weight_for_size(size, others) == weight
 
 
 def test_a_folder_that_is_not_made_yet_has_the_size_of_its_drive(tmp_path):
-    assert drive_bytes(tmp_path / "a" / "b") == drive_bytes(tmp_path) > 0
+    assert file_system_size_bytes(tmp_path / "a" / "b") == file_system_size_bytes(tmp_path) > 0

@@ -14,8 +14,15 @@ from cluster.errors import Refused, TrilithError
 from cluster.identity import load_tls_identity, make_ca, make_node_certificate
 from cluster.limits import Limits, Timings
 from cluster.node_keys import peer_check
-from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_of, read_node_key
-from cluster.node_keys.registry import RECIPIENT, NodeKey, Registry, RegistrySigner, with_hosts_revoked, with_keys_added
+from cluster.node_keys.peer_check import FILE_NAME, PeerCheck, peer_check_for_node, read_node_key
+from cluster.node_keys.registry import (
+    RECIPIENT,
+    NodeKey,
+    Registry,
+    RegistrySigner,
+    registry_with_hosts_revoked,
+    registry_with_keys_added,
+)
 from cluster.rpc import catch_up, client
 from cluster.rpc.handshake import connect
 from cluster.rpc.server import Channel, serve
@@ -41,7 +48,7 @@ class Node:
         self.me = load_tls_identity(self.folder, CLUSTER, name)
         self.key = read_node_key(self.folder, name)
         self.sponsor = RegistrySigner((self.folder / f"{name}.key").read_bytes())
-        self.check = peer_check_of(self.me)
+        self.check = peer_check_for_node(self.me)
 
     @asynccontextmanager
     async def serving(self):
@@ -78,12 +85,12 @@ class Node:
 
 def added(registry, sponsor, *nodes):
     for node in nodes:
-        registry = with_keys_added(registry, node.host, [node.key], sponsor.sponsor)
+        registry = registry_with_keys_added(registry, node.host, [node.key], sponsor.sponsor)
     return sponsor.sponsor.sign_next_revision(registry)
 
 
 def removed(registry, sponsor, node):
-    return sponsor.sponsor.sign_next_revision(with_hosts_revoked(registry, [node.host], []))
+    return sponsor.sponsor.sign_next_revision(registry_with_hosts_revoked(registry, [node.host], []))
 
 
 async def three_hosts(root):
@@ -123,7 +130,7 @@ async def test_a_process_knows_the_registry_from_its_start_and_follows_other_pro
     restarted = PeerCheck(api.folder, CLUSTER)
     assert restarted.current_registry() == registry
     await api.check.adopt_registry(removed(registry, api, member))
-    assert not restarted.current_registry().admits(member.key)
+    assert not restarted.current_registry().trusts_key(member.key)
     await PeerCheck(api.folder, CLUSTER).adopt_registry(registry)
     assert PeerCheck(api.folder, CLUSTER).current_registry().revision == registry.revision + 1
 
@@ -224,7 +231,7 @@ async def test_a_corrupt_file_admits_nobody_and_that_of_another_cluster_is_ignor
     assert PeerCheck(api.folder, "restored").current_registry() == Registry("restored")
     (api.folder / FILE_NAME).write_bytes(b"\xc1")
     restarted = PeerCheck(api.folder, CLUSTER)
-    assert not restarted.current_registry().admits(daemon.key)
+    assert not restarted.current_registry().trusts_key(daemon.key)
     await restarted.adopt_registry(registry)
     assert PeerCheck(api.folder, CLUSTER).current_registry() == registry
 
@@ -235,7 +242,7 @@ async def four_hosts(root):
     registry = Registry(CLUSTER, enforced=True)
     for node in nodes:
         recipient = NodeKey(f"api-{node.host}", RECIPIENT, node.host.encode())
-        registry = with_keys_added(registry, node.host, [recipient], nodes[0].sponsor)
+        registry = registry_with_keys_added(registry, node.host, [recipient], nodes[0].sponsor)
     registry = added(registry, nodes[0], *nodes)
     for node in nodes:
         await node.check.adopt_registry(registry)
@@ -260,7 +267,7 @@ async def test_a_host_that_reaches_no_member_waits_for_a_third_host(tmp_path, wa
     registry, third, doubted, member, daemon = await four_hosts(tmp_path)
     if was_removed:
         await third.check.adopt_registry(removed(registry, third, doubted))
-    assert all(one.check.mark_possibly_stale(3) for one in (member, daemon))
+    assert all(one.check.mark_registry_possibly_stale(3) for one in (member, daemon))
     async with daemon.serving(), member.serving():
         assert await doubted.calls(daemon) == "NotConnected"
         assert await third.calls(member) == ""  # two members are a quorum

@@ -16,15 +16,15 @@ from cluster.rpc.frames import (
     FrameError,
     FrameParser,
     Kind,
-    deadline_at,
+    deadline_from_remaining_ms,
     decode_error,
     decode_header,
     encode,
     encode_error,
     encode_header,
     remaining_ms,
-    trace_bytes,
-    trace_text,
+    trace_id_from_bytes,
+    trace_id_to_bytes,
 )
 
 BODY_MAX = 1000
@@ -157,19 +157,19 @@ def test_a_random_error_body_is_decoded_or_refused(body: bytes) -> None:
 
 
 def test_a_trace_id_travels_as_eight_bytes() -> None:
-    assert trace_text(trace_bytes("0123456789abcdef")) == "0123456789abcdef"
-    assert trace_text(trace_bytes("")) == ""
+    assert trace_id_from_bytes(trace_id_to_bytes("0123456789abcdef")) == "0123456789abcdef"
+    assert trace_id_from_bytes(trace_id_to_bytes("")) == ""
     with pytest.raises(ValueError, match="16 hex"):
-        trace_bytes("abcd")
+        trace_id_to_bytes("abcd")
 
 
 @given(seconds=st.floats(0.001, 1e6), now=st.floats(0, 1e9))
 def test_a_sent_deadline_is_never_earlier_and_at_most_a_millisecond_later(seconds: float, now: float) -> None:
-    travelled = deadline_at(remaining_ms(seconds), now)
+    travelled = deadline_from_remaining_ms(remaining_ms(seconds), now)
     assert now + seconds - 1e-6 <= travelled <= now + seconds + 0.0011
 
 
 def test_no_deadline_stays_infinite_and_a_passed_one_is_zero() -> None:
     assert remaining_ms(float("inf")) == REMAINING_MS_MAX
-    assert deadline_at(REMAINING_MS_MAX, 5.0) == float("inf")
+    assert deadline_from_remaining_ms(REMAINING_MS_MAX, 5.0) == float("inf")
     assert remaining_ms(0) == remaining_ms(-1) == 0

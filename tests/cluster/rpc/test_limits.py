@@ -26,7 +26,7 @@ async def test_the_client_refuses_a_request_longer_than_a_frame() -> None:
         with pytest.raises(Refused) as caught:
             await channel.call(ECHO, bytes(100 * KIB + 1), deadline=soon())
         assert caught.value.limit == {"frame_bytes_max": 100 * KIB}
-        assert not channel.post_nowait(NOTE, bytes(100 * KIB + 1))
+        assert not channel.send_one_way_nowait(NOTE, bytes(100 * KIB + 1))
         assert len(await channel.call(ECHO, bytes(100 * KIB), deadline=soon())) == 100 * KIB
 
 
@@ -198,7 +198,7 @@ async def test_a_call_that_still_waits_in_the_queue_was_not_sent() -> None:
             for _ in range(20):
                 asking.start_soon(call_once)
             await until(lambda: calls_waiting(channel) == 20)
-            while channel.post_nowait(NOTE, bytes(MIB)):
+            while channel.send_one_way_nowait(NOTE, bytes(MIB)):
                 pass
             with pytest.raises(Unavailable) as over:
                 await channel.call(ECHO, bytes(MIB), deadline=soon())

@@ -131,7 +131,7 @@ async def test_a_call_without_a_connection_was_not_sent() -> None:
         with pytest.raises(Unavailable) as caught:
             await channel.call(ECHO, b"", deadline=soon())
         assert caught.value.code == "NotConnected"
-        assert not channel.post_nowait(NOTE, b"")
+        assert not channel.send_one_way_nowait(NOTE, b"")
 
 
 async def test_a_call_after_its_deadline_was_not_sent() -> None:
@@ -298,8 +298,8 @@ async def test_a_one_way_message_arrives(transport: Transport) -> None:
     world = RecordingService()
     async with running(world.service, transport) as pair:
         channel = await pair.channel()
-        assert channel.post_nowait(NOTE, b"one")
-        assert channel.post_nowait(NOTE, b"two")
+        assert channel.send_one_way_nowait(NOTE, b"one")
+        assert channel.send_one_way_nowait(NOTE, b"two")
         await until(lambda: len(world.notes) == 2)
         assert world.notes == [b"one", b"two"]
 

@@ -15,7 +15,7 @@ from cluster.identity import (
 )
 from cluster.limits import Limits, Timings
 from cluster.rpc.server import Channel
-from cluster.rpc.sockets import dial, local_socket_for, open_listener
+from cluster.rpc.sockets import dial, open_listener, unix_socket_for_tcp_address
 from tests.cluster.rpc.connection_pair import CLUSTER, identity, short_folder
 from tests.polling import until
 
@@ -110,9 +110,9 @@ async def test_dialling_an_address_without_a_listener_is_unavailable() -> None:
 async def test_a_node_of_this_host_is_dialled_at_its_shortcut_unless_its_address_is_loopback():
     with short_folder() as folder:
         me, address = NodeIdentity(CLUSTER, "client", run=folder), TcpAddress("192.0.2.1", 9010)
-        assert local_socket_for(TcpAddress("127.0.0.1", 9010), me) is None
-        assert local_socket_for(TcpAddress("h" * 100, 9010), me) is None
-        async with open_listener(local_socket_for(address, me), me):
+        assert unix_socket_for_tcp_address(TcpAddress("127.0.0.1", 9010), me) is None
+        assert unix_socket_for_tcp_address(TcpAddress("h" * 100, 9010), me) is None
+        async with open_listener(unix_socket_for_tcp_address(address, me), me):
             connection = await dial(address, "server", me)
             assert connection.passes_files
             connection.close()

@@ -113,7 +113,7 @@ async def test_a_reader_that_gathers_packets_sees_the_progress_of_a_slow_link() 
     async with connected_pair() as (near, far):
         view = memoryview(bytearray(4 * 1024 * 1024))
         await far.send_all(b"a little")
-        assert view[: await near.receive_expected_into(view)] == b"a little"
+        assert view[: await near.receive_announced_bytes_into(view)] == b"a little"
         assert near.socket.getsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT) == 1
 
 

@@ -83,10 +83,10 @@ async def test_a_connection_that_stays_unused_is_closed(monkeypatch: pytest.Monk
     async with running(Disk().service) as pair, pair.pool() as pool:
         await put(pool, b"data")
         monkeypatch.setattr("cluster.rpc.transfer.IDLE_CONNECTION_S", 3600)
-        pool.close_unused()
+        pool.close_unused_connections()
         assert idle(pool) == 1
         monkeypatch.setattr("cluster.rpc.transfer.IDLE_CONNECTION_S", 0)
-        pool.close_unused()
+        pool.close_unused_connections()
         assert idle(pool) == 0
         assert await get(pool) == b"data"
 

@@ -10,7 +10,7 @@ from cluster.errors import Corrupt
 from cluster.rpc import handshake
 from cluster.rpc.server import Request
 from cluster.rpc.trace_context import SAMPLED
-from cluster.tracing.spans import RATIO_VARIABLE, VARIABLES, open_exporter, with_tracing
+from cluster.tracing.spans import RATIO_VARIABLE, VARIABLES, open_exporter, wrap_service_with_tracing
 from tests.cluster.rpc.connection_pair import running
 from tests.cluster.rpc.service import ECHO, FAIL, INLINE, RecordingService, soon
 from tests.cluster.tracing.collector import attributes, collecting
@@ -42,7 +42,7 @@ def export(collector, status: int = 200, code: str = "", traceparent: str = "") 
 async def test_each_call_of_a_sampled_request_has_a_span_in_its_trace(collector) -> None:
     exporter, service = open_exporter("chunkd", "chunk-1"), RecordingService().service
     root = exporter.begin_request_span(REQUEST, "GET", [(b"traceparent", f"00-{TRACE}-{PARENT}-01".encode())])
-    async with running(with_tracing(service, exporter)) as pair:
+    async with running(wrap_service_with_tracing(service, exporter)) as pair:
         channel = await pair.channel()
         for method in (ECHO, INLINE):
             for trace_id in (REQUEST, OTHER, ""):
@@ -131,4 +131,4 @@ def test_a_process_runs_without_traces(
     captured = capsys.readouterr()
     assert reason in captured.err + captured.out if reason else "not_traced" not in captured.err + captured.out
     service = RecordingService().service
-    assert with_tracing(service, None) is service
+    assert wrap_service_with_tracing(service, None) is service

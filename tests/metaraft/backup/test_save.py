@@ -350,7 +350,7 @@ def test_a_snapshot_that_was_just_completed_is_not_overwritten_as_a_partial_file
         real(descriptor, how)
 
     monkeypatch.setattr(fcntl, "flock", late)
-    with save_module._open_partial(partial) as descriptor:
+    with save_module._open_partial_backup_file(partial) as descriptor:
         os.ftruncate(descriptor, 0)
         assert file.read_text() == "whole"
     assert names_in(tmp_path) == ["file"]
@@ -359,12 +359,12 @@ def test_a_snapshot_that_was_just_completed_is_not_overwritten_as_a_partial_file
 def test_a_completed_save_does_not_remove_the_partial_file_of_another(tmp_path: Path) -> None:
     file, partial = tmp_path / "file", tmp_path / "file.partial"
     with contextlib.ExitStack() as other:
-        with save_module._open_partial(partial):
-            with pytest.raises(Refused) as refused, save_module._open_partial(partial):
+        with save_module._open_partial_backup_file(partial):
+            with pytest.raises(Refused) as refused, save_module._open_partial_backup_file(partial):
                 pass
             assert refused.value.code == "SaveUnderWay"
             partial.rename(file)
-            other.enter_context(save_module._open_partial(partial))
+            other.enter_context(save_module._open_partial_backup_file(partial))
         assert names_in(tmp_path) == ["file", "file.partial"]
     assert names_in(tmp_path) == ["file"]
 

@@ -56,7 +56,7 @@ async def reads(here, others, leader, pauses_s):
     confirmation, direct = confirmation_on([here], others), []
     for pause_s in pauses_s:
         await trio.sleep(pause_s)
-        found, _ = confirmation.join_round(leader)
+        found, _ = confirmation.join_leader_check_round(leader)
         await found.ended.wait()
         direct.append(find_readable_local_member(found.notices, len(found.members), "k", 9.7) is not None)
     return direct
@@ -65,7 +65,7 @@ async def reads(here, others, leader, pauses_s):
 async def answers(confirmation, leader, queries):
     """The confirmed answer to each of these queries, which arrive together. A member's answer is the query."""
     found = []
-    for joined, position in [confirmation.join_round(leader, query) for query in queries]:
+    for joined, position in [confirmation.join_leader_check_round(leader, query) for query in queries]:
         await joined.ended.wait()
         holds = is_leader_answer_current(joined.notices, "k", 9.7) and position < len(joined.answers)
         found.append(joined.answers[position][0] if holds else None)
@@ -95,7 +95,7 @@ async def test_a_notice_does_not_expire_while_its_round_runs():
     local = [LocalMember(Member(FOLLOWER), None, None, None)]
     confirmation = LeaderConfirmation(lambda: (local, [FOLLOWER._replace(at=9.72)]), 0.3, lambda: now)
     confirmation.channels.append(leader)
-    found, _ = confirmation.join_round(leader)
+    found, _ = confirmation.join_leader_check_round(leader)
     now += 0.1
     await found.ended.wait()
     assert confirmed_read_index(found.notices, found.not_before) == LEADER.commit

@@ -94,7 +94,7 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made(monkey
             assert await world.read() == b"%d" % number
         await world.writer.commit(DeleteObject("b", "k"), deadline=soon())
         await world.wait_direct()
-        monkeypatch.setattr(world.client, "_run_call", lambda *_: pytest.fail("the leader was asked"))
+        monkeypatch.setattr(world.client, "_run_call_with_retries", lambda *_: pytest.fail("the leader was asked"))
         with pytest.raises(Refused) as refused:
             await world.read()
         assert refused.value.code == "NoSuchKey"
@@ -316,10 +316,12 @@ async def test_a_host_with_one_member_or_none_needs_one_round_of_calls_for_all_w
 
 
 async def test_an_expected_read_uses_the_earlier_call_once_and_only_if_nothing_was_learnt_since(monkeypatch):
-    here, is_local, rounds, join = set(), Channel.is_local.fget, [], LeaderConfirmation.join_round
+    here, is_local, rounds, join = set(), Channel.is_local.fget, [], LeaderConfirmation.join_leader_check_round
     monkeypatch.setattr(Channel, "is_local", property(lambda channel: channel.peer in here and is_local(channel)))
     monkeypatch.setattr("metaraft.direct.reader.RETRY_S", 0.05)
-    monkeypatch.setattr(LeaderConfirmation, "join_round", lambda *arguments: rounds.append(1) or join(*arguments))
+    monkeypatch.setattr(
+        LeaderConfirmation, "join_leader_check_round", lambda *arguments: rounds.append(1) or join(*arguments)
+    )
     async with running() as world:
         here.add(f"meta-{world.writer.leader % 3 + 1}")
         await until(lambda: world.reader._members)
@@ -341,5 +343,5 @@ async def test_an_expected_read_uses_the_earlier_call_once_and_only_if_nothing_w
         await client.commit(put("k", b"second"), deadline=soon())
         assert await rounds_of(mine) == 1
         client.prepare_read(mine)
-        client._cluster_view.access_changes = client.access_changes.extended_to(client.access_revision + 1, ())
+        client._cluster_view.access_changes = client.access_changes.extended_to_revision(client.access_revision + 1, ())
         assert await rounds_of(mine) == 1

@@ -35,7 +35,7 @@ def open_on(disk: MemoryDisk, limits: Limits = LIMITS) -> Journal:
         FOLDER, cluster_id="a-cluster", slot=2, incarnation=incarnation, limits=limits, disk=disk, skim=True
     )
     try:
-        journal.verify_from(0)
+        journal.verify_segments_from_index(0)
     except BaseException:
         journal.close()
         raise

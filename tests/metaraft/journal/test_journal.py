@@ -49,11 +49,11 @@ def segments(folder: Path) -> list[str]:
 
 def test_a_tail_is_the_fewest_newest_segments_with_that_many_bytes(folder: Path) -> None:
     journal = opened(folder)
-    assert journal.compaction_index_keeping(0) == journal.compaction_index_keeping(1 << 40) == 1
+    assert journal.compaction_index_keeping_bytes(0) == journal.compaction_index_keeping_bytes(1 << 40) == 1
     filled(journal, 200)
     whole = len(segments(folder))
     for wanted in (1, 4096, 10_000):
-        journal.compact(journal.compaction_index_keeping(wanted))
+        journal.compact(journal.compaction_index_keeping_bytes(wanted))
         left = len(segments(folder))
         assert journal.bytes >= wanted
         assert left - 1 <= -(-wanted // 4096) < whole
@@ -529,13 +529,13 @@ def test_a_skimmed_journal_reads_no_sealed_records_needs_no_memory_for_them_and_
     journal = Journal.open(folder, **OWNER, limits=LONG, disk=disk, skim=True)
     traces = tracemalloc.take_snapshot().filter_traces([tracemalloc.Filter(True, "*/metaraft/journal/*")]).traces
     tracemalloc.stop()
-    journal.verify_from(30_005)
+    journal.verify_segments_from_index(30_005)
     assert disk.bytes_read < 3.1 * LONG.journal_segment_bytes < journal.bytes / 2  # the newest one is read three times
     assert sum(trace.size for trace in traces) < journal.last_index  # less than a byte for each entry
     for index in Random(1).sample(range(2, 30_010), 30):
         assert journal.entry(index) == Entry(index, 1 + index // 3000, index.to_bytes(4) * (index % 9))
-    assert journal.estimate_bytes_after(journal.last_index) == 0
-    assert journal.estimate_bytes_after(17_000) == pytest.approx(13_009 * 56, rel=0.01)
+    assert journal.estimate_bytes_after_index(journal.last_index) == 0
+    assert journal.estimate_bytes_after_index(17_000) == pytest.approx(13_009 * 56, rel=0.01)
     journal.close()
 
 
@@ -544,9 +544,9 @@ def test_damage_in_a_skimmed_segment_is_found_where_its_entries_are_needed(folde
     file = folder / segments(folder)[0]
     file.write_bytes(file.read_bytes().replace((800).to_bytes(4) * 8, bytes(32)))
     journal = Journal.open(folder, **OWNER, limits=LONG, skim=True)
-    journal.verify_from(7000)
+    journal.verify_segments_from_index(7000)
     assert [journal.entry(index).index for index in (801, 799)] == [801, 799]
-    for read in (journal.entry, journal.verify_from):
+    for read in (journal.entry, journal.verify_segments_from_index):
         with pytest.raises(Corrupt, match="invalid record"):
             read(800)
     journal.close()

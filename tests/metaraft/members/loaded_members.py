@@ -15,7 +15,7 @@ from cluster.config import Config, MemberConfig
 from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.members.operator import MembershipClient, connect_to_members, find_member_config
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan, read_plan
+from metaraft.members.replacement_state import create_replacement_plan, read_replacement_plan
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from tests.load import load_in_tasks
@@ -41,7 +41,9 @@ async def run_replacement(
     operator: MembershipClient, config: Config, node: MemberConfig, tell, address: str = ""
 ) -> None:
     """Replace or add a member, or do the rest of that."""
-    plan = read_plan(config, node) or create_plan(config, node, address=address, other_host=False)
+    plan = read_replacement_plan(config, node) or create_replacement_plan(
+        config, node, address=address, other_host=False
+    )
     with trio.fail_after(TIMEOUT_S):
         await MemberReplacement(operator, node, plan, tell).run()
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster.exit_codes import CommandExit
-from metaraft.members.replacement_state import read_plan
+from metaraft.members.replacement_state import read_replacement_plan
 from tests.metaraft.cluster import cluster_folder
 from tests.polling import TIMEOUT_S
 
@@ -45,4 +45,4 @@ def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command
         assert b"Traceback" not in told
         assert b"KeyboardInterrupt" not in told
         assert list(tmp_path.iterdir()) == []
-        assert read_plan(config, config.member[2]) is None
+        assert read_replacement_plan(config, config.member[2]) is None

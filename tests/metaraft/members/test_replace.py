@@ -20,7 +20,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import RoleExit
 from metaraft.members.folders import create_successor_folder
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan, plan_file_path
+from metaraft.members.replacement_state import create_replacement_plan, plan_file_path
 from metaraft.protocol.commands.steward import RaiseLevel
 from tests.metaraft.cluster import soon
 from tests.metaraft.members.loaded_members import LoadedMembers, all_answer, leader, site
@@ -134,7 +134,7 @@ async def test_a_member_moves_to_another_address_and_all_others_find_it() -> Non
 async def test_a_member_moves_to_another_host_where_its_folder_is_created() -> None:
     async with site() as cluster:
         node, there = cluster.node("meta-3"), "unix:s/there"
-        plan = create_plan(cluster.config, node, address=there, other_host=True)
+        plan = create_replacement_plan(cluster.config, node, address=there, other_host=True)
         there_node = msgspec.structs.replace(node, directory="other-host")  # from that host's file
         replacement = MemberReplacement(cluster.operator, node, plan, cluster.tell)
         async with trio.open_nursery() as nursery:

@@ -12,14 +12,14 @@ from msgspec.structs import replace
 
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
-from cluster.local.sections import write_members
+from cluster.local.sections import write_member_sections
 from metaraft.members.operator import MembershipClient, connect_to_members
 from metaraft.members.resize import (
     commit_member_address,
     next_learner_promotion,
     next_member_name,
     promote_joining_members,
-    remove_slot,
+    remove_member_slot,
 )
 from metaraft.protocol.addresses import MEMBERS_FILE, added_member_config, write_listen_address
 from metaraft.protocol.client import MetaClient
@@ -92,16 +92,16 @@ async def test_one_member_grows_to_five_and_shrinks_to_another_one() -> None:
         await cluster.serves()
         await cluster.members.start(2)
         for slot in (1, 2, 3, 4):
-            membership = await remove_slot(cluster.operator, slot)
+            membership = await remove_member_slot(cluster.operator, slot)
             await cluster.serves()
         assert (membership.voters, membership.removed) == ({5}, (1, 2, 3, 4))
         await until(lambda: sorted(cluster.members.retired), lambda retired: retired == [2, 3, 4])
         with pytest.raises(Refused, match="only voter"):
-            await remove_slot(cluster.operator, 5)
+            await remove_member_slot(cluster.operator, 5)
 
         async with client_of(cluster.first) as late:  # its configuration has only a member that is gone
             await cluster.serves(late)
-        config = write_members(cluster.first.base, cluster.operator.config)
+        config = write_member_sections(cluster.first.base, cluster.operator.config)
         assert [member.name for member in config.member] == ["meta-5"]
         assert next_member_name(config, membership, {"meta-6"}) == "meta-7"
 
@@ -119,7 +119,7 @@ async def test_a_joining_member_is_not_needed_and_takes_over_the_vote_of_a_remov
         await cluster.members.start(1, 2)
         await cluster.serves()
         await until(cluster.client.status, equal_rows)
-        assert (await remove_slot(cluster.operator, 1)).voters == {2}
+        assert (await remove_member_slot(cluster.operator, 1)).voters == {2}
         await cluster.serves()
 
 

@@ -23,11 +23,11 @@ from metaraft.members.operator import LEADER_TIMEOUT_S, MembershipClient, connec
 from metaraft.members.replacement_state import (
     MADE_SUFFIX,
     ReplacementPlan,
-    create_plan,
-    delete_plan,
+    create_replacement_plan,
+    delete_replacement_plan,
     lock_replacement,
     plan_file_path,
-    read_plan,
+    read_replacement_plan,
     record_folder_created,
     was_folder_created,
 )
@@ -134,7 +134,7 @@ async def test_a_successor_created_while_the_old_process_was_waited_for_is_kept(
 ) -> None:
     async with site() as cluster:
         config = cluster.members.config
-        plan = create_plan(config, cluster.node, address="", other_host=False)
+        plan = create_replacement_plan(config, cluster.node, address="", other_host=False)
 
         def lock(folder: Path) -> ExitStack | None:
             if not folder.exists():
@@ -151,7 +151,7 @@ async def test_a_successor_created_while_the_old_process_was_waited_for_is_kept(
 async def test_a_lost_successor_that_votes_is_replaced_by_another_though_the_plan_still_exists() -> None:
     async with site() as cluster:
         config = cluster.members.config
-        lost = create_plan(config, cluster.node, address="", other_host=False).successor
+        lost = create_replacement_plan(config, cluster.node, address="", other_host=False).successor
         note = plan_file_path(config, cluster.node)
         noted_before = note.read_bytes()
         await cluster.replace()
@@ -214,13 +214,14 @@ async def test_a_successor_that_crashes_or_has_a_wrong_address_ends_the_command_
             await cluster.replace()
         silent.append(dead.value)
         cluster.operator = operator
-        wrong = create_plan(config, cluster.node, address="unix:nowhere/3", other_host=False)
+        wrong = create_replacement_plan(config, cluster.node, address="unix:nowhere/3", other_host=False)
         with pytest.raises(Unavailable, match=f"id {wrong.successor}. does not respond at unix:nowhere/3") as lost:
             await cluster.replace(cluster.messages.append)
         silent.append(lost.value)
         assert [error.code for error in silent] == ["NotStarted"] * 2
         monkeypatch.undo()
-        create_plan(config, cluster.node, address=cluster.node.listen, other_host=False)  # as --new-successor does
+        # As --new-successor does.
+        create_replacement_plan(config, cluster.node, address=cluster.node.listen, other_host=False)
         await cluster.replace()
         assignment = (await cluster.assignments())[3]
         assert (len(assignment.retired), assignment.retired[-1], assignment.voter) == (3, wrong.successor, True)
@@ -262,7 +263,7 @@ def test_only_one_command_at_a_time_uses_a_members_folder(command: str, argument
             done = invoke("member", command, *arguments, "--dir", config.base, code=1)
             assert "ReplacementUnderWay" in done.stderr
         assert not folder.exists()
-        assert read_plan(config, node) is None
+        assert read_replacement_plan(config, node) is None
         with lock_replacement(config, node), lock_replacement(config, config.member[0]):
             pass
 
@@ -270,13 +271,13 @@ def test_only_one_command_at_a_time_uses_a_members_folder(command: str, argument
 def test_a_completed_replacement_does_not_remove_the_plan_of_another() -> None:
     with cluster_folder() as config:
         node = config.member[2]
-        first = create_plan(config, node, address="", other_host=False)
-        second = create_plan(config, node, address="", other_host=False)
-        delete_plan(config, node, first)
-        assert read_plan(config, node) == second
+        first = create_replacement_plan(config, node, address="", other_host=False)
+        second = create_replacement_plan(config, node, address="", other_host=False)
+        delete_replacement_plan(config, node, first)
+        assert read_replacement_plan(config, node) == second
         for _ in range(2):
-            delete_plan(config, node, second)
-            assert read_plan(config, node) is None
+            delete_replacement_plan(config, node, second)
+            assert read_replacement_plan(config, node) is None
 
 
 @pytest.mark.exhaustive
@@ -288,7 +289,7 @@ async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_con
         assert done.returncode == 1
         assert b"lost, or on another host? Then run this there, or use --other-host" in done.stderr
         assert b"NotConfirmed" in done.stderr
-        assert read_plan(config, cluster.node) is None
+        assert read_replacement_plan(config, cluster.node) is None
         assert (await cluster.assignments())[3].incarnation == cluster.node.incarnation
 
 
@@ -311,7 +312,7 @@ def test_a_plan_written_by_an_older_program_is_read() -> None:
         node = config.member[2]
         file = plan_file_path(config, node)
         file.write_text(f'{{"slot":3,"successor":"{FIRST}","address":"tcp:h:1","elsewhere":true}}')
-        assert read_plan(config, node) == ReplacementPlan(3, FIRST, "tcp:h:1", other_host=True)
+        assert read_replacement_plan(config, node) == ReplacementPlan(3, FIRST, "tcp:h:1", other_host=True)
 
 
 @pytest.mark.parametrize(("slots", "said"), [(3, "2 of the other 2 voters"), (5, "3 of the other 4 voters")])
@@ -362,7 +363,7 @@ def test_an_undecodable_plan_is_refused_with_advice() -> None:
         for data in (b"{", b'{"slot": 1, "successor": "\xff"}'):
             plan_file_path(config, config.member[0]).write_bytes(data)
             with pytest.raises(Corrupt, match="remove it and start over"):
-                read_plan(config, config.member[0])
+                read_replacement_plan(config, config.member[0])
 
 
 @pytest.mark.parametrize("options", [[], ["--snapshot", "some-file"]])

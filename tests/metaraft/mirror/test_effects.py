@@ -2,7 +2,7 @@
 
 import pytest
 
-from metaraft.mirror.effects import EntryEffect, classify_entry
+from metaraft.mirror.effects import EntryEffect, classify_log_entry_effect
 from metaraft.protocol.commands.bucket_snapshots import EraseKey
 from metaraft.protocol.commands.rewrites import Rewrite
 from metaraft.protocol.commands.steward import AcquireLease, RaiseLevel, Touch
@@ -21,4 +21,7 @@ from tests.metaraft.metadata import batch, envelope, key_of
     ],
 )
 def test_the_strongest_command_of_an_entry_decides(command, effect):
-    assert classify_entry(batch(1, [envelope(one, key_of(1), 1) for one in (Touch(), command, Touch())])) is effect
+    assert (
+        classify_log_entry_effect(batch(1, [envelope(one, key_of(1), 1) for one in (Touch(), command, Touch())]))
+        is effect
+    )

@@ -526,7 +526,11 @@ async def test_a_member_that_ends_while_it_notes_a_late_drive_does_not_seem_set_
         await until((host.config.path("meta-1") / newer_state.FILE).exists)
         await host.change()
         with monkeypatch.context() as patch:
-            patch.setattr(newer_state.NewerMirrorTracker, "_write", lambda state: attempts.append(state.awaited_disks))
+            patch.setattr(
+                newer_state.NewerMirrorTracker,
+                "_write",
+                lambda state: attempts.append(state.disks_awaiting_mirror_check),
+            )
             away.rename(host.disk(1))
             await until(lambda: attempts.count(()) > 20)
             await host.members.stop(1)

@@ -387,7 +387,7 @@ async def test_an_invalid_response_does_not_stop_the_client() -> None:
 
 def test_the_highest_access_revision_of_all_reads_is_kept() -> None:
     members = ClusterView((1,), Random(1))
-    members.connection_changed(1, True)
+    members.record_connection_state(1, True)
     kept = []
     for revision in (0, 7, 5, 8):
         body = encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))), revision))
@@ -400,7 +400,7 @@ def test_the_highest_access_revision_of_all_reads_is_kept() -> None:
 
 def test_reads_tell_the_client_which_rules_have_changed() -> None:
     members = ClusterView((1,), Random(1))
-    members.connection_changed(1, True)
+    members.record_connection_state(1, True)
     for known, revision, changed in ((0, 5, ()), (5, 7, (60, 70)), (7, 6, (60,)), (7, 8, (60, 70, 80))):
         read = ReadCall(members, ListBuckets(), deadline=9.0)
         assert msgspec.msgpack.decode(read.next(1.0).body)[2] == known
@@ -408,9 +408,14 @@ def test_reads_tell_the_client_which_rules_have_changed() -> None:
         read.record_response(encode(ReadResponse(NOW_MS, answer, revision, changed)), 1.0)
     changes = members.access_changes
     assert changes.subjects == (60, 70, 80)
-    assert [changes.are_unchanged_since((70,), since) for since in (5, 6, 7, 8)] == [False, False, True, True]
-    assert [changes.are_unchanged_since((1,), since) for since in (4, 5)] == [False, True]
-    assert not changes.extended_to(10, (100,)).are_unchanged_since((1,), 8)  # a step is unknown
+    assert [changes.are_rules_unchanged_since_revision((70,), since) for since in (5, 6, 7, 8)] == [
+        False,
+        False,
+        True,
+        True,
+    ]
+    assert [changes.are_rules_unchanged_since_revision((1,), since) for since in (4, 5)] == [False, True]
+    assert not changes.extended_to_revision(10, (100,)).are_rules_unchanged_since_revision((1,), 8)  # a step is unknown
 
 
 def answer_another_call(members: ClusterView, now: float) -> None:
@@ -421,7 +426,7 @@ def answer_another_call(members: ClusterView, now: float) -> None:
 @pytest.mark.parametrize(("began", "answered_at"), [(1, 2), (8.6, 8.5)])
 def test_a_call_out_of_time_reports_no_quorum_if_no_leader_answers_others(began: float, answered_at: float) -> None:
     members = ClusterView((1,), Random(1))
-    members.connection_changed(1, True)
+    members.record_connection_state(1, True)
     (late := ReadCall(members, ListBuckets(), deadline=9.0)).next(began)
     answer_another_call(members, answered_at)
     late.handle_failure(Unavailable("DeadlineExceeded", "no response"))
@@ -435,7 +440,7 @@ def test_a_commit_waits_beyond_its_deadline_while_the_leader_answers_others(
     answers_until: float, code: str, ends_at: float
 ) -> None:
     members, now = ClusterView((1,), Random(1)), 0.0
-    members.connection_changed(1, True)
+    members.record_connection_state(1, True)
     members.record_state_time(NOW_MS, now)
     late = CommitCall(members, Touch(), key=bytes(16), deadline=5.0)
     with pytest.raises(Unavailable) as raised:  # noqa: PT012 - only `next` raises

@@ -42,7 +42,7 @@ class Leader:
 
     def do(self, command, key=None):
         now, wall_ms, machine = self.real_ms / 1000, self.real_ms + self.wrong_ms, self.metadata.machine
-        stamp = self.timer.stamp(now, wall_ms)
+        stamp = self.timer.advance_state_time_ms(now, wall_ms)
         sent = envelope(command, key or self.metadata.next_key(), stamp + 1000, version=machine.level)
         applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.take_reading(now, wall_ms))))
         machine.flush()
@@ -64,10 +64,10 @@ def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_co
         leader.restart(0)
     for duration_ms in (1000, 5 * HOUR_MS):
         leader.run(duration_ms)
-        assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, TEN_YEARS_MS)
+        assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_wall_offset_ms) == (leader.real_ms, TEN_YEARS_MS)
     leader.wrong_ms = 0
     leader.run(1000)
-    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_wall_offset_ms) == (leader.real_ms, 0)
     assert leader.date_ms() == leader.real_ms < leader.metadata.machine.state_time_ms
     leader.do(CreateProfile(InstanceProfile("AIPA1", "account", "web")))
     assert leader.metadata.ask(GetEntity(Entity("profile", "account", "web"))).profile.created_ms == leader.real_ms
@@ -82,7 +82,7 @@ def test_a_short_restart_counts_and_a_long_one_when_it_is_confirmed():
     assert leader.do(ConfirmClock(leader.real_ms - HOUR_MS)).code == "ClockChanged"
     assert leader.clock.trusted_now_ms == START_MS
     leader.do(ConfirmClock(leader.real_ms - 5000))
-    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+    assert (leader.clock.trusted_now_ms, leader.clock.unconfirmed_wall_offset_ms) == (leader.real_ms, 0)
 
 
 def test_what_is_written_after_a_pause_of_the_machine_does_not_age_by_the_confirmation():
@@ -126,7 +126,7 @@ def test_expiry_keeps_up_on_a_machine_that_is_off_each_night_and_retention_does_
         leader.is_synchronized = True
         leader.run(10 * HOUR_MS)
         assert late_ms(leader) == (0, night * 14 * HOUR_MS)
-    assert leader.clock.operator_advice.startswith("expiry is on time, and retention is 18 days late")
+    assert leader.clock.untrusted_clock_advice.startswith("expiry is on time, and retention is 18 days late")
     leader.wrong_ms = 24 * HOUR_MS  # a jump while it runs is no pause
     leader.run(1000)
     assert late_ms(leader)[0] == 0
@@ -143,7 +143,7 @@ def test_a_long_pause_and_a_pause_below_level_4_need_an_operator(level, down_ms)
 def test_a_new_leader_counts_the_time_since_the_last_entry_that_it_received():
     leader, follower = Leader(), StateClock()
     leader.run(HOUR_MS)
-    follower.record_leader_entries(leader.real_ms / 1000)
+    follower.record_leader_entries_arrival(leader.real_ms / 1000)
     leader.real_ms += HOUR_MS
     follower.start_leading(0, leader.real_ms / 1000, leader.real_ms)
     leader.timer = follower

@@ -40,7 +40,7 @@ from metaraft.protocol.iam.model import (
     Role,
     User,
 )
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import Checksum, Disk, ErasureCoded, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.replication import ReplicationRoute
 from metaraft.protocol.targets import Target
@@ -374,36 +374,36 @@ def commands_with(checksums: dict[Any, Checksum]) -> dict[str, Command]:
 
 @pytest.mark.parametrize("name", commands_with(CRC))
 def test_a_checksum_of_a_new_algorithm_needs_version_2(name: str) -> None:
-    assert required_level(commands_with(CRC)[name]) == 1
-    assert required_level(commands_with(NEW)[name]) == 2
+    assert required_feature_level(commands_with(CRC)[name]) == 1
+    assert required_feature_level(commands_with(NEW)[name]) == 2
 
 
 def test_a_target_for_redis_needs_level_5() -> None:
-    assert [required_level(SetTarget(Target("redis", kind, ""))) for kind in ("nats", "redis")] == [3, 5]
+    assert [required_feature_level(SetTarget(Target("redis", kind, ""))) for kind in ("nats", "redis")] == [3, 5]
 
 
 def test_only_additions_need_version_2() -> None:
-    assert required_level(Touch()) == 1
-    assert required_level(CreateUpload("b", "k", b"nonce123", "t/p")) == 1
-    assert required_level(CreateBucket("b", "o", Replicated(3))) == 1
-    assert required_level(CreateBucket("b", "o", Replicated(3), region="eu-west-1")) == 2
-    assert required_level(DeleteBucket("b")) == 1
-    assert required_level(DeleteBucket("b", with_uploads=True)) == 2
-    assert required_level(ReplaceDisk(b"a" * 16, Disk(b"b" * 16, "n", "z", 1), ())) == 2
-    assert required_level(RecordUnderReplicated(1, 0, 0)) == 2
-    assert required_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1))) == 1
-    assert required_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1, address="tcp:h:1"))) == 2
-    assert required_level(msgspec.structs.replace(put("k"), acl=())) == 2
+    assert required_feature_level(Touch()) == 1
+    assert required_feature_level(CreateUpload("b", "k", b"nonce123", "t/p")) == 1
+    assert required_feature_level(CreateBucket("b", "o", Replicated(3))) == 1
+    assert required_feature_level(CreateBucket("b", "o", Replicated(3), region="eu-west-1")) == 2
+    assert required_feature_level(DeleteBucket("b")) == 1
+    assert required_feature_level(DeleteBucket("b", with_uploads=True)) == 2
+    assert required_feature_level(ReplaceDisk(b"a" * 16, Disk(b"b" * 16, "n", "z", 1), ())) == 2
+    assert required_feature_level(RecordUnderReplicated(1, 0, 0)) == 2
+    assert required_feature_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1))) == 1
+    assert required_feature_level(RegisterDisk(Disk(b"b" * 16, "n", "z", 1, address="tcp:h:1"))) == 2
+    assert required_feature_level(msgspec.structs.replace(put("k"), acl=())) == 2
 
 
 def test_additions_to_users_and_keys_need_version_2() -> None:
     user, key = User("ann", "1", "", ""), AccessKey("AK", "ann", b"sealed")
-    assert required_level(AddUser(user, key)) == required_level(AddAccessKey(key)) == 1
-    assert required_level(AddUser(msgspec.structs.replace(user, account="2"), key)) == 2
-    assert required_level(AddUser(msgspec.structs.replace(user, tags={"a": "b"}), key)) == 2
+    assert required_feature_level(AddUser(user, key)) == required_feature_level(AddAccessKey(key)) == 1
+    assert required_feature_level(AddUser(msgspec.structs.replace(user, account="2"), key)) == 2
+    assert required_feature_level(AddUser(msgspec.structs.replace(user, tags={"a": "b"}), key)) == 2
     inactive = msgspec.structs.replace(key, active=False)
-    assert required_level(AddUser(user, inactive)) == required_level(AddAccessKey(inactive)) == 2
-    assert required_level(AddAccessKey(key, account="1")) == 2
+    assert required_feature_level(AddUser(user, inactive)) == required_feature_level(AddAccessKey(inactive)) == 2
+    assert required_feature_level(AddAccessKey(key, account="1")) == 2
     assert {kind for kind in ACCESS_COMMANDS if kind.level_min != 2} == set()
 
 
@@ -485,7 +485,7 @@ def test_random_commands_need_the_level_that_the_last_release_computed() -> None
         level = 5 if uses(FIELDS_OF_5, command) else level
         level = 5 if isinstance(command, SetTarget) and command.target.kind == "redis" else level
         level = 6 if uses(FIELDS_OF_6, command) else level
-        assert required_level(command) == (1 if command == ResumeCluster() else level), command
+        assert required_feature_level(command) == (1 if command == ResumeCluster() else level), command
 
 
 def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:
@@ -501,9 +501,9 @@ def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:
 
         level_min, heavy, grows = 2, False, True
 
-    assert required_level(Seal(None)) == required_level(Seal({1: (Sealed(5),)})) == 2
-    assert required_level(Seal({1: (Sealed(5), Sealed(5, nonce=b"n"))})) == 3
-    assert required_level(Seal({1: (Sealed(5, key=b"k"),), 2: (Sealed(5, nonce=b"n"),)})) == 4
+    assert required_feature_level(Seal(None)) == required_feature_level(Seal({1: (Sealed(5),)})) == 2
+    assert required_feature_level(Seal({1: (Sealed(5), Sealed(5, nonce=b"n"))})) == 3
+    assert required_feature_level(Seal({1: (Sealed(5, key=b"k"),), 2: (Sealed(5, nonce=b"n"),)})) == 4
 
 
 def test_each_later_field_of_a_struct_of_level_1_is_declared_as_added() -> None:

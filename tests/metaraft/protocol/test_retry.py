@@ -20,8 +20,8 @@ from metaraft.state.machine import RESULT_KEPT_MS
 
 def test_a_slow_sync_extends_a_running_commit_within_the_life_of_its_result():
     members = ClusterView([1, 2], Random(1))
-    members.connection_changed(1, True)
-    members.connection_changed(2, True)
+    members.record_connection_state(1, True)
+    members.record_connection_state(2, True)
     members.record_state_time(1_000_000, 0.0)
     call = CommitCall(members, Touch(), key=bytes(16), deadline=5.0)
     first = call.next(0.0)

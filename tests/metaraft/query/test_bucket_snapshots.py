@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from api.core.operations.names import bucket_name_error
-from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX, Point, alias_of, parse_alias
+from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX, Point, bucket_alias_for_past_state, parse_alias
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot, RemoveSnapshot, SetHistory
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
@@ -25,7 +25,7 @@ DAY_MS = 86_400_000
 
 
 def alias(metadata, point):
-    return alias_of(metadata.ask(GetBucket("b")).bucket, point)
+    return bucket_alias_for_past_state(metadata.ask(GetBucket("b")).bucket, point)
 
 
 def snapshot(metadata, label):
@@ -233,7 +233,7 @@ def test_the_alias_of_a_time_exists_from_when_it_has_passed_until_it_leaves_the_
 @pytest.mark.parametrize("number", [1, 10**19 - 1])
 def test_an_alias_is_a_valid_name_except_for_its_reserved_suffix(name, number):
     for point in (Point(revision=number), Point(time_ms=number)):
-        found = alias_of(Bucket(name, number, 1, 0, "", COPIES), point)
+        found = bucket_alias_for_past_state(Bucket(name, number, 1, 0, "", COPIES), point)
         assert bucket_name_error(found) == f"it must not end with {ALIAS_SUFFIX!r}"
         assert "." not in found
         assert parse_alias(found) == (number, point)

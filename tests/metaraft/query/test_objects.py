@@ -19,10 +19,10 @@ from metaraft.protocol.results import Failed
 from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX, _decode_version_cached
 from metaraft.rows.schema import (
     Kind,
-    assembly_key,
     chunk_key,
     part_key,
     scheme_bytes,
+    upload_assembly_key,
     version_key,
     versions_prefix,
 )
@@ -170,7 +170,7 @@ def assembled(sizes: dict[int, tuple[int, int]]) -> Metadata:
     total = sum(size for _, size in parts)
     body = AssembledBody(UPLOAD, parts)
     keep_version(metadata.rows, "k", msgspec.structs.replace(version(60), size=total, body=body))
-    metadata.rows.insert(assembly_key(1, UPLOAD), encode([1]))
+    metadata.rows.insert(upload_assembly_key(1, UPLOAD), encode([1]))
     return metadata
 
 

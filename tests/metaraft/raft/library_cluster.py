@@ -24,7 +24,7 @@ from cluster.limits import Limits, Timings
 from metaraft.raft.core import RaftCore, Ready
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, Membership, SlotAssignment
-from metaraft.raft.messages import Message, get_requester
+from metaraft.raft.messages import Message, get_requester_incarnation
 from tests.metaraft.raft.memory_journal import MemoryJournal
 
 FOLLOWER, CANDIDATE, LEADER = 0, 1, 2
@@ -367,7 +367,7 @@ class GuardedCluster:
         """A response that a test made up is for the member that receives it."""
         return (
             msgspec.structs.replace(message, requester=self.incarnations[slot])
-            if get_requester(message) == ""
+            if get_requester_incarnation(message) == ""
             else message
         )
 

@@ -89,9 +89,9 @@ class SimulatedCluster:
             link.held.append((incarnation, message))
             return
         link.last_arrival = max(link.last_arrival, self.now + link.delay_s * (0.5 + self.random.random()))
-        self.at(link.last_arrival - self.now, self._arrive, sender, incarnation, to, link.epoch, message)
+        self.at(link.last_arrival - self.now, self._on_frame_arrival, sender, incarnation, to, link.epoch, message)
 
-    def _arrive(self, sender: int, incarnation: str, to: int, epoch: int, message: Message) -> None:
+    def _on_frame_arrival(self, sender: int, incarnation: str, to: int, epoch: int, message: Message) -> None:
         for member in (self.members[to], *self.ghosts):  # some members may still connect to the ghost
             if self.links[sender, to].epoch == epoch and member.slot == to and member.alive:
                 member.inbox.append((sender, incarnation, message))

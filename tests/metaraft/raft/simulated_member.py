@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from cluster.limits import Limits
 from metaraft.raft.core import RaftCore, Ready
 from metaraft.raft.log import Entry
-from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, decode_change
+from metaraft.raft.membership import MEMBERSHIP_CHANGE_PREFIX, Change, decode_membership_change
 from metaraft.raft.messages import Message
 from tests.metaraft.raft.library_cluster import newly_committed
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
@@ -182,7 +182,7 @@ class SimulatedMember:
         for slot, message in ready.messages:
             self.cluster.send(self, slot, message)
         for entry in newly_committed(self.journal, self.applied, ready):
-            self._schedule_apply(entry, ready.status.term)
+            self._schedule_applying_entries(entry, ready.status.term)
         for confirmed in ready.reads_confirmed:
             for read in self.rounds.pop(confirmed.round):
                 read.index = confirmed.index
@@ -198,13 +198,13 @@ class SimulatedMember:
         else:
             self.set_timer()
 
-    def _schedule_apply(self, entry: Entry, term: int) -> None:
+    def _schedule_applying_entries(self, entry: Entry, term: int) -> None:
         if entry.index != self.applied + 1:
             raise Violation(f"slot {self.slot} applied {self.applied} and is handed {entry.index}")
         self.cluster.checker.commit(entry, term)
         self.applied = entry.index
         if entry.data[:1] == MEMBERSHIP_CHANGE_PREFIX:
-            self.membership = self.membership.with_change(decode_change(entry.data), entry.index)
+            self.membership = self.membership.with_change(decode_membership_change(entry.data), entry.index)
         if self.proposed.pop(entry.index, None) == entry.term:
             self.cluster.checker.acknowledged = max(self.cluster.checker.acknowledged, entry.index)
             self.cluster.acknowledged += 1

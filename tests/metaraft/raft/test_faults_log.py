@@ -139,7 +139,7 @@ def test_guarded_leader_commits_earlier_terms_only_with_an_entry_of_its_own() ->
     accepted = cluster.step(1, inbox=((0, previous),)).messages[0][1]
     assert isinstance(accepted, AppendResponse)
     peer = cluster.cores[0]._member.peers[1]
-    peer.record_sent(10**6, 2, 3, 1, 0.0)
+    peer.record_sent_append(10**6, 2, 3, 1, 0.0)
     assert cluster.step(0, inbox=((1, accepted),)).status.match[1] == 3  # two of three have it
     assert cluster.acknowledged == []
     settle(cluster, 0, 1)

@@ -18,8 +18,8 @@ from metaraft.raft.membership import (
     PromoteLearner,
     ReplaceVoter,
     SlotAssignment,
-    decode_change,
-    encode_change,
+    decode_membership_change,
+    encode_membership_change,
 )
 from metaraft.raft.messages import AppendEntries, AppendResponse, PreVote, PreVoteResponse, RequestVote, VoteResponse
 from tests.metaraft.raft.library_cluster import (
@@ -403,14 +403,14 @@ def test_an_address_is_kept_and_the_list_of_replaced_incarnations_is_limited() -
     )
 )
 def test_a_change_survives_encoding(what: Change) -> None:
-    assert decode_change(encode_change(what)) == what
-    assert encode_change(what)[:1] == MEMBERSHIP_CHANGE_PREFIX
+    assert decode_membership_change(encode_membership_change(what)) == what
+    assert encode_membership_change(what)[:1] == MEMBERSHIP_CHANGE_PREFIX
 
 
 @given(st.binary(max_size=60))
 def test_an_unknown_change_is_a_broken_invariant(data: bytes) -> None:
     try:
-        change_made = decode_change(MEMBERSHIP_CHANGE_PREFIX + data)
+        change_made = decode_membership_change(MEMBERSHIP_CHANGE_PREFIX + data)
     except BrokenInvariant:
         return
     assert isinstance(change_made, ReplaceVoter | PromoteLearner)

@@ -24,7 +24,7 @@ def peer_at(next_index: int) -> FollowerProgress:
 def replicating(match: int) -> FollowerProgress:
     """A follower known to match up to an index."""
     peer = peer_at(match + 1)
-    peer.record_sent(1, match, match, 0, 0.0)
+    peer.record_sent_append(1, match, match, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 1, True, match), LEADER, 0.0)
     assert not peer.probing
     return peer
@@ -33,9 +33,9 @@ def replicating(match: int) -> FollowerProgress:
 def test_a_probing_leader_sends_one_append_at_a_time() -> None:
     peer = peer_at(9)
     assert peer.can_send_entries()
-    peer.record_sent(1, 8, 9, 10, 0.0)
+    peer.record_sent_append(1, 8, 9, 10, 0.0)
     assert not peer.can_send_entries()
-    peer.record_sent(2, 8, 8, 0, 0.0)  # a heartbeat
+    peer.record_sent_append(2, 8, 8, 0, 0.0)  # a heartbeat
     assert peer.handle_response(AppendResponse(3, 1, True, 9), LEADER, 0.0)
     assert (peer.match, peer.next, peer.probing) == (9, 10, False)
     assert peer.confirmed == 1
@@ -43,10 +43,10 @@ def test_a_probing_leader_sends_one_append_at_a_time() -> None:
 
 def test_a_rejected_probe_continues_at_the_hint() -> None:
     peer = peer_at(10)
-    peer.record_sent(1, 9, 9, 0, 0.0)
+    peer.record_sent_append(1, 9, 9, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 1, False, 5, 1), LEADER, 0.0)
     assert (peer.next, peer.probing, peer.send_now) == (5, True, True)  # entry 4 is the last of term 1
-    peer.record_sent(2, 4, 9, 100, 0.0)
+    peer.record_sent_append(2, 4, 9, 100, 0.0)
     assert peer.handle_response(AppendResponse(3, 2, True, 9), LEADER, 0.0)
     assert peer.match == 9
 
@@ -54,7 +54,7 @@ def test_a_rejected_probe_continues_at_the_hint() -> None:
 def test_the_first_conflict_closes_all_pipelined_appends() -> None:
     peer = replicating(3)
     for number, last in enumerate((5, 7, 9), 2):
-        peer.record_sent(number, last - 2, last, 10, 0.0)
+        peer.record_sent_append(number, last - 2, last, 10, 0.0)
     assert peer.handle_response(AppendResponse(3, 3, False, 4, 2), LEADER, 0.0)
     assert peer.next == 5
     for late in (AppendResponse(3, 2, True, 5), AppendResponse(3, 4, False, 3, 1)):
@@ -65,7 +65,7 @@ def test_the_first_conflict_closes_all_pipelined_appends() -> None:
 def test_a_response_covers_earlier_appends() -> None:
     peer = replicating(1)
     for number in range(2, 9):
-        peer.record_sent(number, number - 1, number, 1, 0.0)
+        peer.record_sent_append(number, number - 1, number, 1, 0.0)
     assert peer.handle_response(AppendResponse(3, 6, True, 6), LEADER, 0.0)
     assert peer.match == 6
     assert not peer.handle_response(AppendResponse(3, 4, True, 4), LEADER, 0.0)
@@ -74,7 +74,7 @@ def test_a_response_covers_earlier_appends() -> None:
 
 def test_a_conflict_below_the_match_changes_nothing() -> None:
     peer = replicating(6)
-    peer.record_sent(2, 4, 4, 0, 0.0)
+    peer.record_sent_append(2, 4, 4, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 2, False, 2, 1), LEADER, 0.0)
     assert (peer.match, peer.next, peer.probing) == (6, 7, False)
 
@@ -84,7 +84,7 @@ def test_a_conflict_below_the_match_changes_nothing() -> None:
 )
 def test_a_response_that_does_not_fit_its_append_is_ignored(answer: AppendResponse) -> None:
     peer = replicating(3)
-    peer.record_sent(2, 3, 5, 10, 0.0)
+    peer.record_sent_append(2, 3, 5, 10, 0.0)
     assert not peer.handle_response(answer, LEADER, 0.0)
     assert peer.match == 3
 
@@ -93,9 +93,9 @@ def test_entries_in_flight_are_limited_by_count_and_bytes() -> None:
     many, large = replicating(1), replicating(1)
     for number in range(2, INFLIGHT_APPENDS_MAX + 2):
         assert many.can_send_entries()
-        many.record_sent(number, number - 1, number, 1, 0.0)
+        many.record_sent_append(number, number - 1, number, 1, 0.0)
     assert not many.can_send_entries()
-    large.record_sent(2, 1, 2, INFLIGHT_BYTES_MAX, 0.0)
+    large.record_sent_append(2, 1, 2, INFLIGHT_BYTES_MAX, 0.0)
     assert not large.can_send_entries()
     assert large.handle_response(AppendResponse(3, 2, True, 2), LEADER, 0.0)
     assert large.can_send_entries()
@@ -104,14 +104,14 @@ def test_entries_in_flight_are_limited_by_count_and_bytes() -> None:
 def test_unanswered_heartbeats_are_dropped() -> None:
     peer = replicating(1)
     for number in range(2, 10 * OPEN_APPENDS_MAX):
-        peer.record_sent(number, 1, 1, 0, 0.0)
+        peer.record_sent_append(number, 1, 1, 0, 0.0)
     assert not peer.handle_response(AppendResponse(3, 2, True, 1), LEADER, 0.0)
     assert peer.handle_response(AppendResponse(3, 10 * OPEN_APPENDS_MAX - 1, True, 1), LEADER, 0.0)
 
 
 def test_a_new_connection_restarts_after_the_match() -> None:
     peer = replicating(3)
-    peer.record_sent(2, 3, 9, 10, 0.0)
+    peer.record_sent_append(2, 3, 9, 10, 0.0)
     peer.handle_reconnect(9)
     assert (peer.next, peer.probing, peer.send_now) == (4, True, True)
     assert not peer.handle_response(AppendResponse(3, 2, True, 9), LEADER, 0.0)
@@ -122,11 +122,11 @@ def test_a_follower_that_needs_cut_entries_needs_a_snapshot() -> None:
     cut.compact(6)
     peer = peer_at(10)
     assert not peer.needs_snapshot(cut)
-    peer.record_sent(1, 9, 9, 0, 0.0)
+    peer.record_sent_append(1, 9, 9, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 1, False, 3, 1), cut, 0.0)
     assert peer.needs_snapshot(cut)
     assert not peer.send_now
-    peer.record_sent(2, 9, 9, 0, 0.0)
+    peer.record_sent_append(2, 9, 9, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 2, False, 7, 2), cut, 0.0)
     assert not peer.needs_snapshot(cut)
     assert peer.next == 8
@@ -135,7 +135,7 @@ def test_a_follower_that_needs_cut_entries_needs_a_snapshot() -> None:
 @given(st.integers(0, 12), st.integers(0, 4), st.integers(2, 9))
 def test_no_hint_moves_a_probe_forward_or_below_the_match(index: int, term: int, prev: int) -> None:
     peer = peer_at(prev + 1)
-    peer.record_sent(1, prev, prev, 0, 0.0)
+    peer.record_sent_append(1, prev, prev, 0, 0.0)
     assert peer.handle_response(AppendResponse(3, 1, False, index, term), LEADER, 0.0)
     assert peer.match < peer.next <= prev
 

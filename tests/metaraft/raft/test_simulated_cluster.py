@@ -18,7 +18,7 @@ from metaraft.raft import log as core_log
 from metaraft.raft.engine import RaftEngine
 from metaraft.raft.log import AppendAccepted, AppendConflict, BrokenInvariant, Log
 from metaraft.raft.membership import MembershipHistory
-from metaraft.raft.messages import AppendEntries, Message, get_requester
+from metaraft.raft.messages import AppendEntries, Message, get_requester_incarnation
 from tests.metaraft.raft.memory_journal import MemoryDisk, MemoryJournal
 from tests.metaraft.raft.simulated_cluster import simulate
 from tests.metaraft.raft.simulated_member import SimulatedMember, Violation
@@ -109,7 +109,7 @@ def _counts_whoever_has_the_slot(real: Callable[..., Any]) -> Callable[..., Any]
 
 def _takes_answers_to_others(real: Callable[..., Any]) -> Callable[..., Any]:
     def receive(self: RaftEngine, slot: int, incarnation: str, message: Message) -> None:
-        if get_requester(message) is not None:
+        if get_requester_incarnation(message) is not None:
             message = msgspec.structs.replace(message, requester=self._incarnation)
         real(self, slot, incarnation, message)
 
@@ -124,7 +124,7 @@ def _keeps_what_was_truncated(_: Any) -> Callable[..., None]:
     def followed(self: MembershipHistory, log: Log, append: AppendEntries, commit: int) -> None:
         for index, (term, data) in enumerate(append.entries, append.prev_index + 1):
             if index > self.current.index:
-                self.record_entry(index, term, data)
+                self.record_appended_entry(index, term, data)
 
     return followed
 
@@ -147,7 +147,7 @@ MUTANTS: dict[str, tuple[Any, str, Callable[[Any], Any], int]] = {
     "sends before the sync": (SimulatedMember, "_step", _sends_before_the_sync, 13),
     "counts any incarnation of the slot": (RaftEngine, "receive", _counts_whoever_has_the_slot, 0),
     "accepts responses for other incarnations": (RaftEngine, "receive", _takes_answers_to_others, 176),
-    "refuses no membership change": (core, "check_change_allowed", _changes_whenever_asked, 0),
+    "refuses no membership change": (core, "check_membership_change_allowed", _changes_whenever_asked, 0),
     "keeps truncated changes": (MembershipHistory, "record_leader_append", _keeps_what_was_truncated, 530),
     "sends no heartbeats": (RaftEngine, "send_appends", lambda _: _never_heals, 0),
 }

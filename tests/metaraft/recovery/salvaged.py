@@ -23,7 +23,7 @@ from metaraft.rebuild.routes import find_longest_replayable_range
 from metaraft.recovery.newest import entries_without_membership_changes
 from metaraft.recovery.salvage.findings import LossFinding, RecoveryHostInfo
 from metaraft.recovery.salvage.objects import LOST_AND_FOUND_OWNER
-from metaraft.recovery.sources import MetadataSource, copy_compact, examine_source
+from metaraft.recovery.sources import MetadataSource, examine_source, write_compacted_database_copy
 from metaraft.rows.bucket_snapshots.snapshots import snapshots_of
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.lookups import (
@@ -35,7 +35,7 @@ from metaraft.rows.lookups import (
     rows_with_prefix,
 )
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import Kind, bucket_key, kind_prefix, object_key_of, setting_key
+from metaraft.rows.schema import Kind, bucket_key, bucket_setting_key, kind_prefix, object_key_of
 from metaraft.rows.sign_outs import effective_sign_outs
 from metaraft.state.machine import apply_as_dry_run
 from metaraft.storage.database import Store
@@ -100,7 +100,7 @@ class History:
             self._work(300)
             index = self.store.applied
             (folder / "copy").write_bytes((folder / "new" / "data.mdb").read_bytes())
-            copy_compact(folder / "copy", folder / "base")
+            write_compacted_database_copy(folder / "copy", folder / "base")
             self.base = index, (folder / "base").read_bytes()
             self._work(60)
             self.member = self.store.applied, (folder / "new" / "data.mdb").read_bytes()
@@ -185,12 +185,12 @@ def _check_permissions(truth, rows):
         if not any('"Deny","Action":"*"' in one.document for one in filter(None, (*new.policies, new.boundary))):
             assert (new.user, new.policies, new.boundary) == (old.user, old.policies, old.boundary), (old, new)
     ended = effective_sign_outs(rows, SESSION.owner)
-    assert ended.is_signed_out(SESSION.session, SESSION.expires_s) or ended.is_signed_out_everywhere_since(2**32)
-    assert not ended.is_signed_out_everywhere_since(2**32 + 1)
+    assert ended.is_signed_out(SESSION.session, SESSION.expires_s) or ended.is_covered_by_global_sign_out(2**32)
+    assert not ended.is_covered_by_global_sign_out(2**32 + 1)
 
 
 def _is_closed(rows, bucket):
-    return b"ClosedByRecovery" in (rows.get(setting_key(1, bucket.bucket_id, "policy")) or b"")
+    return b"ClosedByRecovery" in (rows.get(bucket_setting_key(1, bucket.bucket_id, "policy")) or b"")
 
 
 def _essence(version):
@@ -214,7 +214,9 @@ def _check_bucket(truth, rows, old, new, findings):
     else:
         fields = ("name", "owner", "lock", "encryption", "versioning", "history_ms")
         assert [getattr(new, one) for one in fields] == [getattr(old, one) for one in fields]
-        assert all(truth.get(key := setting_key(1, old.bucket_id, one)) == rows.get(key) for one in ACCESS_SETTINGS)
+        assert all(
+            truth.get(key := bucket_setting_key(1, old.bucket_id, one)) == rows.get(key) for one in ACCESS_SETTINGS
+        )
     before, after = _versions(truth, old), _versions(rows, new)
     assert [one for one in after if one[1] and one not in before] == [], "nothing returns, and no lock differs"
     ranges = [one for one in findings if isinstance(one, LossFinding) and one[:2] == ("objects", new.name)]

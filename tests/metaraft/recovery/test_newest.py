@@ -9,10 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from cluster.errors import Corrupt
-from metaraft.backup.backup_file import read_setup, verify_backup_file
+from metaraft.backup.backup_file import read_packed_host_settings, verify_backup_file
 from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.rebuild.logs import LogPosition, ScannedLog
-from metaraft.recovery.newest import rebuild_from_sources
+from metaraft.recovery.newest import rebuild_metadata_from_sources
 from metaraft.recovery.sources import MetadataSource, examine_source, run_catching_damage
 from metaraft.repair.surviving_files import SourceDatabase, SurvivingFiles
 from metaraft.storage.quarantine import quarantine
@@ -31,8 +31,8 @@ def config():
 
 def rebuilt(config, *paths, name="file"):
     sources = [examine_source(MetadataSource("member" if path.is_dir() else "backup", path)) for path in paths]
-    manifest = rebuild_from_sources(sources, b"setup", file := Path(config.base, name))
-    assert (verify_backup_file(file)[0], read_setup(file)) == (manifest, b"setup")
+    manifest = rebuild_metadata_from_sources(sources, b"setup", file := Path(config.base, name))
+    assert (verify_backup_file(file)[0], read_packed_host_settings(file)) == (manifest, b"setup")
     return manifest, sources
 
 
@@ -71,7 +71,7 @@ def test_the_journal_of_a_member_with_a_damaged_database_extends_a_backup(config
     assert manifest.set_hash == wanted
     assert member.damage
     with pytest.raises(Corrupt, match="no source has usable metadata"):
-        rebuild_from_sources([member], b"", Path(config.base, "none"))
+        rebuild_metadata_from_sources([member], b"", Path(config.base, "none"))
 
 
 def test_a_damaged_journal_counts_up_to_the_damage_which_is_reported(config):
@@ -114,14 +114,14 @@ def test_a_journal_that_fails_at_its_second_read_costs_no_database_and_no_entry(
         examine_source(MetadataSource("member", write_member(config, slot, LOG, 3)[0])) for slot in (1, 2)
     )
     spoil(failing.path.glob("journal/*.segment"), entry)
-    assert rebuild_from_sources([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
+    assert rebuild_metadata_from_sources([failing, whole], b"", Path(config.base, "file")).index == len(LOG)
     assert (bool(failing.damage), failing.start, whole.damage) == (True, whole.start, "")
 
 
 def test_upkeep_is_no_change(config):
     log = log_of(BUCKET, put("a"), AcquireLease("steward-1", 0))
     source = examine_source(MetadataSource("member", write_member(config, 1, log)[0]))
-    assert [source.changes_after(LogPosition(1, entry)) for entry in (2, 3)] == [
+    assert [source.summarize_changes_after_position(LogPosition(1, entry)) for entry in (2, 3)] == [
         (1, ["PutObject b/a"], True),
         (0, [], True),
     ]

@@ -92,7 +92,7 @@ class History:
     def files(self):
         return {one: one.read_bytes() for one in sorted(self.root.glob("*-[0-9]/**/*")) if one.is_file()}
 
-    def return_to_buffer(self, files):
+    def return_bytes_to_buffer(self, files):
         """Restore these files in place, and remove all others."""
         for file in self.files().keys() - files.keys():
             file.unlink()

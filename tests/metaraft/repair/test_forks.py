@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from api.host.recovery.plan import choose_sources
+from api.host.recovery.plan import choose_metadata_sources
 from cluster.errors import Refused
 from metaraft.mirror.reader import Mirror
 from metaraft.rebuild.logs import LogPosition, ScannedLog
@@ -23,7 +23,7 @@ def fork_of(history, folder, terms):
         history.write(20, name="fork")
     history.renew()
     shutil.copytree(history.root, folder, ignore=shutil.ignore_patterns("s"))
-    history.return_to_buffer(files)
+    history.return_bytes_to_buffer(files)
     vars(history).update(state)
     history.write(10)
 
@@ -75,7 +75,7 @@ def test_a_recovery_takes_the_history_of_most_sources_and_asks_without_one(tmp_p
         other = examine_source(MetadataSource("member", fork / "meta-2"))
 
         def chosen(*sources, wanted=None):
-            return choose_sources(SimpleNamespace(sources=sources, disks={}, config=None, members=()), wanted)
+            return choose_metadata_sources(SimpleNamespace(sources=sources, disks={}, config=None, members=()), wanted)
 
         for one in own:
             with pytest.raises(Refused, match=r"different histories.*--from"):

@@ -51,7 +51,7 @@ def test_damage_to_any_one_file_loses_nothing(kind, rounds):
         history.stop()
         random = Random(rounds)
         for file in rounds * [*(files := history.files())]:
-            history.return_to_buffer(files)
+            history.return_bytes_to_buffer(files)
             damage(file, kind, random)
             hashes, repaired = started(history.root)
             assert hashes == {history.hashes[history.index]}, file
@@ -104,7 +104,7 @@ def test_a_mirror_of_another_history_continues_nothing():
     with history_of() as history:
         image = history.files()
         history.write(5, name="former")
-        history.return_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        history.return_bytes_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = history.index - 5, history.term - 1
         history.write(2, is_mirrored=False)
         assert started(history.root) == ({history.hashes[history.index]}, None)
@@ -117,9 +117,11 @@ async def test_a_mirror_that_was_away_while_an_older_image_ran_replaces_nothing(
         history.write(9, name="former")
         history.renew()
         history.write(1, name="former")
-        history.return_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
+        history.return_bytes_to_buffer(image | {(base := history.mirror.path / "base"): base.read_bytes()})
         history.index, history.term = place
-        (newer := NewerMirrorTracker(history.root / "meta-1", history.index)).mark_disks_unread(["chunk-1"])
+        (newer := NewerMirrorTracker(history.root / "meta-1", history.index)).mark_disks_unchecked_for_mirrors(
+            ["chunk-1"]
+        )
         await newer.save()
         history.write(2, is_mirrored=False)
         assert started(history.root) == ({history.hashes[history.index]}, None)
@@ -174,7 +176,7 @@ def test_an_interrupted_repair_is_completed(monkeypatch):
         newest_segment(history).unlink()
         files = history.files()
         for steps in range(1, 7):
-            history.return_to_buffer(files)
+            history.return_bytes_to_buffer(files)
             left = itertools.count(steps, -1)
             with pytest.raises(KeyboardInterrupt):
                 started(history.root)
@@ -223,7 +225,7 @@ def test_snapshots_of_three_drives_from_different_times_give_all_members_the_new
         early = history.files()
         history.write(5)
         late = {file: content for file, content in history.files().items() if "meta-2" in file.parts}
-        history.return_to_buffer(early | late)
+        history.return_bytes_to_buffer(early | late)
         assert started(history.root)[0] == {history.hashes[history.index]}
 
 

@@ -8,22 +8,22 @@ from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
 from metaraft.rows.schema import (
     Kind,
     access_key_row_key,
-    assembly_key,
     bucket_key,
     bucket_name_key,
+    bucket_setting_key,
     chunk_key,
-    invalid_object_key,
+    command_results_key,
+    invalid_object_key_reason,
     null_version_key,
     parse_scheme,
     part_key,
     part_number,
     prefix_range_end,
-    results_key,
     scheme_bytes,
-    setting_key,
     space_key,
     trash_key,
     unreferenced_chunk_key,
+    upload_assembly_key,
     upload_key,
     upload_parts_prefix,
     user_access_keys_prefix,
@@ -86,12 +86,12 @@ def test_keys_start_with_their_kind() -> None:
         bucket_name_key("b"),
         bucket_key(1, 2),
         trash_key(1, 3),
-        results_key(4, 5),
+        command_results_key(4, 5),
         unreferenced_chunk_key(1, 6, b"", b""),
     ]
     keys += [version_key(versions, 1), null_version_key(1, 7, b"k"), upload_key(1, 7, b"k", b"u" * 16)]
     keys += [part_key(1, b"u" * 16, 1, kind) for kind in (Kind.PART, Kind.PART_CHUNKS)]
-    keys += [assembly_key(1, b"u" * 16)]
+    keys += [upload_assembly_key(1, b"u" * 16)]
     assert [key[0] for key in keys] == [
         Kind.SPACE,
         Kind.NAME,
@@ -109,7 +109,13 @@ def test_keys_start_with_their_kind() -> None:
 
 
 def test_keys_of_users_and_settings_start_with_their_kind() -> None:
-    keys = [setting_key(1, 2, "cors"), user_key("u"), user_id_key("i"), user_email_key("e"), access_key_row_key("a")]
+    keys = [
+        bucket_setting_key(1, 2, "cors"),
+        user_key("u"),
+        user_id_key("i"),
+        user_email_key("e"),
+        access_key_row_key("a"),
+    ]
     keys.append(user_access_keys_prefix("u"))
     assert [key[0] for key in keys] == [
         Kind.SETTING,
@@ -147,4 +153,4 @@ def test_the_longest_key_fits_into_lmdb() -> None:
     ],
 )
 def test_keys_are_1_to_1024_bytes_without_nul(key: str, fine: bool) -> None:
-    assert (invalid_object_key(key, key.encode()) is None) == fine
+    assert (invalid_object_key_reason(key, key.encode()) is None) == fine

@@ -79,7 +79,7 @@ def test_siblings_are_awaited_without_the_gil_before_they_are_copied(file, monke
     with opened(file.parent) as tree:
         txn, gaps = tree.begin()
         with txn:
-            gaps.verify_siblings(ROWS[20][0], of_branches=True)
+            gaps.verify_sibling_pages(ROWS[20][0], of_branches=True)
     assert awaited == copied
     assert len({*copied}) == 4  # the root and three leaves
 

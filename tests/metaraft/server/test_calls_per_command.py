@@ -68,7 +68,7 @@ async def cheapest_batch(client, kind, batches, calls_max):
 @pytest.mark.parametrize("members", CALLS_MAX)
 async def test_commands_stay_within_their_python_calls(members, monkeypatch):
     monkeypatch.setattr(LatencyEstimate, "is_fast", True)
-    monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
+    monkeypatch.setattr(LatencyEstimate, "has_last_sync_stalled", False)
     numbers = itertools.count()
     async with running_members(members=members) as (_, client):
         disks = [RegisterDisk(Disk(disk_id(one), f"node-{one}", f"zone-{one}", 1)) for one in (1, 2, 3)]

@@ -103,7 +103,7 @@ async def test_a_kill_at_any_step_leaves_the_same_rows_and_no_sign_of_a_copied_f
 async def test_the_rename_waits_for_another_copy():
     async with running_members(members=1) as (members, client), trio.open_nursery() as nursery:
         member = members.running[1]
-        with member.store.open_for_copy() as (tree, spool):
+        with member.store.open_tree_for_copying() as (tree, spool):
             nursery.start_soon(member.compaction.compact, member.ready_loop.applier)
             await until(lambda: member.compaction._copy)
             await fill(client, 0)

@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from chaos.crash.check import RecoveredState, ReferenceEntry
-from chaos.crash.search import CheckerProcess
+from chaos.crash.search import RecoveryCheckerProcess
 from cluster.config import FILE_NAME, Config
 from cluster.limits import KIB, Limits
 from metaraft.journal.journal import Journal
@@ -83,7 +83,7 @@ def original() -> Iterator[Original]:
 @contextlib.contextmanager
 def trials(original: Original, folder: Path) -> Iterator[Callable[[Callable[[Path], None]], RecoveredState]]:
     """A function that changes a copy of the member, and returns what a start finds there."""
-    with contextlib.closing(CheckerProcess(Path(original.config.base) / FILE_NAME, original.steps)) as checker:
+    with contextlib.closing(RecoveryCheckerProcess(Path(original.config.base) / FILE_NAME, original.steps)) as checker:
 
         def trial(damage: Callable[[Path], None]) -> RecoveredState:
             shutil.rmtree(folder, ignore_errors=True)

@@ -17,7 +17,7 @@ from metaraft.journal.records import HEADER_BYTES
 from metaraft.members.folders import read_folder_incarnation
 from metaraft.members.operator import connect_to_members
 from metaraft.members.replace import MemberReplacement
-from metaraft.members.replacement_state import create_plan
+from metaraft.members.replacement_state import create_replacement_plan
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
@@ -193,7 +193,7 @@ async def test_a_member_with_a_corrupt_journal_or_database_reports_it_and_can_be
                 assert (words["level"], words["event"]) == ("critical", "disk_failed")
                 assert code in words["reason"]
                 assert "`trilith member replace meta-2`" in words["reason"]
-                plan = create_plan(config, node, address="", other_host=False)
+                plan = create_replacement_plan(config, node, address="", other_host=False)
                 with trio.fail_after(60):
                     await MemberReplacement(operator, node, plan, tell).run()
             assert told[-1].startswith("meta-2 is replaced")

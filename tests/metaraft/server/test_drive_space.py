@@ -30,5 +30,8 @@ def test_members_and_disks_name_a_lack_of_inodes(tmp_path, monkeypatch, inodes, 
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((GIB, GIB, 9, 8, 8, inodes, free, free, 0, 255)))
     space = DriveSpace.measure(tmp_path)
     assert space.is_low(Limits()) == is_low
-    for text in (space.describe_shortage(Limits(), 0), Capacity(Disk(), Layout(tmp_path)).describe_full(0, 0)):
+    for text in (
+        space.describe_shortage(Limits(), 0),
+        Capacity(Disk(), Layout(tmp_path)).describe_why_disk_is_full(0, 0),
+    ):
         assert (f"{tmp_path} has {free} inodes free" in text) == is_low

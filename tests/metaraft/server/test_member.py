@@ -138,7 +138,7 @@ async def test_only_members_can_send_raft_messages() -> None:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(stranger.run)
                 await stranger.wait_connected()
-                stranger.post_nowait(Method.RAFT, msgspec.msgpack.encode([3, 99, 99, 99]))
+                stranger.send_one_way_nowait(Method.RAFT, msgspec.msgpack.encode([3, 99, 99, 99]))
                 with trio.fail_after(30):
                     await gone.wait()
                 nursery.cancel_scope.cancel()
@@ -349,7 +349,7 @@ async def test_no_cut_removes_the_log_after_a_snapshot_that_was_offered_meanwhil
         sync, cut, cuts = member.store.sync, member.ready_loop.schedule_log_compaction, list[int]()
 
         def offered_meanwhile() -> int:
-            member._retention.follow_leader(LeaderUpdate(1, 0, 0, retained={2: 1}), float("inf"))
+            member._retention.adopt_leader_retention(LeaderUpdate(1, 0, 0, retained={2: 1}), float("inf"))
             return sync()
 
         def note(below: int) -> None:

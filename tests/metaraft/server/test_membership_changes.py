@@ -28,14 +28,14 @@ class Leader:
     def move(self, slot: int) -> Kept:
         """Request another leader."""
         reply = Kept()
-        self.changes.request_transfer(slot, reply, self.cluster.now)
+        self.changes.request_leadership_transfer(slot, reply, self.cluster.now)
         return reply
 
     def turn(self) -> Ready:
         """One step of the Ready loop."""
         due = self.changes.change_to_propose(self.cluster.now)
         ready = self.cluster.step(0, change=due)
-        self.changes.record_step_outcome(due, ready.changed, ready.status)
+        self.changes.record_raft_step_outcome(due, ready.changed, ready.status)
         self._execute()
         return ready
 
@@ -55,7 +55,7 @@ class Leader:
                 self.cluster.queues[other, 0].clear()
                 due = self.changes.change_to_propose(self.cluster.now)
                 ready = self.cluster.step(0, inbox=answers, change=due)
-                self.changes.record_step_outcome(due, ready.changed, ready.status)
+                self.changes.record_raft_step_outcome(due, ready.changed, ready.status)
                 self._execute()
 
 
@@ -117,7 +117,7 @@ def test_a_change_that_the_core_refused_for_a_reason_that_has_ended_can_be_retri
     leader = Leader()
     reply = leader.retire()
     leader.rounds(1)
-    leader.changes.record_step_outcome(ReplaceVoter(2, "2.1"), None, leader.cluster.cores[0].status)
+    leader.changes.record_raft_step_outcome(ReplaceVoter(2, "2.1"), None, leader.cluster.cores[0].status)
     assert failure(reply).code == "ChangeUnderWay"
     assert leader.retire().open
 
@@ -159,14 +159,14 @@ def test_a_transfer_is_answered_when_another_member_leads() -> None:
     leader = Leader()
     cluster = leader.cluster
     reply = leader.move(2)
-    assert leader.changes.is_transferring
+    assert leader.changes.is_transferring_leadership
     leader.turn()
     cluster.deliver(0, 2)
     asked = tuple((2, message) for message in cluster.queues[2, 0])
     ready = cluster.step(0, inbox=asked)
-    leader.changes.record_step_outcome(None, None, ready.status)
+    leader.changes.record_raft_step_outcome(None, None, ready.status)
     assert reply.body == b""
-    assert not leader.changes.is_transferring
+    assert not leader.changes.is_transferring_leadership
 
 
 def test_a_transfer_that_times_out_is_reported_as_failed() -> None:
@@ -174,5 +174,5 @@ def test_a_transfer_that_times_out_is_reported_as_failed() -> None:
     reply = leader.move(2)
     leader.rounds(12, 1)
     assert failure(reply).code == "NotMoved"
-    assert not leader.changes.is_transferring
+    assert not leader.changes.is_transferring_leadership
     assert leader.cluster.leads(0)

@@ -53,7 +53,7 @@ def test_all_waiting_commands_become_one_entry_and_each_gets_its_own_result() ->
     replies = [add(commits, body) for body in bodies]
     (data,) = commits.take_batches(777, 0.0, 9)
     assert batch_of(data) == (777, bodies)
-    commits.record_proposed([(5, 2)], 1)
+    commits.record_proposed_batches([(5, 2)], 1)
     assert commits.entries_in_flight == 1
     assert [commits.has_waiters_up_to(index) for index in (4, 5, 6)] == [False, True, True]
     commits.handle_executed_entry(ExecutedEntry(5, 2, [result(10), result(11), result(12)]))
@@ -69,7 +69,7 @@ def test_an_entry_has_a_maximum_size_and_the_rest_goes_into_the_next() -> None:
     first, second = commits.take_batches(1, 0.0, 2)
     assert len(first) <= 10_000
     assert len(second) <= 10_000
-    commits.record_proposed([(5, 1), (6, 1)], 1)
+    commits.record_proposed_batches([(5, 1), (6, 1)], 1)
     (third,) = commits.take_batches(1, 0.0, 9)
     assert sum(len(batch_of(data)[1]) for data in (first, second, third)) == 25
 
@@ -78,7 +78,7 @@ def test_another_leaders_entry_in_its_place_means_that_it_did_not_happen() -> No
     commits = ProposalQueue(Limits())
     reply = add(commits, envelope())
     commits.take_batches(1, 0.0, 9)
-    commits.record_proposed([(5, 2)], 1)
+    commits.record_proposed_batches([(5, 2)], 1)
     commits.handle_executed_entry(ExecutedEntry(5, 3, [result(1), result(2)]))
     assert reply.refusal == ("unavailable", "LeadershipLost")
 
@@ -87,10 +87,10 @@ def test_the_outcome_after_lost_leadership_depends_on_the_place_of_a_command() -
     commits = ProposalQueue(Limits())
     committed = add(commits, envelope(1))
     commits.take_batches(1, 0.0, 9)
-    commits.record_proposed([(5, 2)], 1)
+    commits.record_proposed_batches([(5, 2)], 1)
     in_log = add(commits, envelope(2))
     commits.take_batches(1, 0.0, 9)
-    commits.record_proposed([(6, 2)], 1)
+    commits.record_proposed_batches([(6, 2)], 1)
     waiting = add(commits, envelope(3))
     commits.handle_leadership_lost(5, leader=3)
     assert in_log.refusal == ("outcome_unknown", "LeadershipLost")
@@ -107,7 +107,7 @@ def test_a_batch_that_the_core_refused_was_not_logged() -> None:
     commits = ProposalQueue(Limits())
     reply = add(commits, envelope())
     commits.take_batches(1, 0.0, 9)
-    commits.record_proposed([None], None)
+    commits.record_proposed_batches([None], None)
     assert reply.refusal == ("unavailable", "NotLeader")
     assert reply.failure is not None
     assert reply.failure.detail == {}
@@ -119,7 +119,7 @@ def test_commands_past_their_deadline_are_not_proposed() -> None:
     (data,) = commits.take_batches(1, 6.0, 9)
     assert late.refusal == ("unavailable", "DeadlineExceeded")
     assert batch_of(data)[1] == [envelope(2)]
-    commits.record_proposed([(5, 1)], 1)
+    commits.record_proposed_batches([(5, 1)], 1)
     assert good.open
     assert commits.pending == 1
 
@@ -133,7 +133,7 @@ def test_the_number_and_size_of_waiting_commands_are_limited() -> None:
     replies = [add(commits, envelope(number, 1000)) for number in range(3)]
     assert [reply.open for reply in replies] == [True, True, False]
     commits.take_batches(1, 0.0, 9)
-    commits.record_proposed([(5, 1)], 1)
+    commits.record_proposed_batches([(5, 1)], 1)
     assert add(commits, envelope(9, 1000)).open
 
 
@@ -156,7 +156,7 @@ def test_the_number_and_size_of_waiting_commands_are_limited() -> None:
 def test_commands_that_could_not_be_applied_are_never_logged(body: bytes, code: str) -> None:
     commits = ProposalQueue(Limits())
     assert add(commits, body).refusal == ("refused", code)
-    assert not commits.waiting_count
+    assert not commits.waiting_command_count
     assert commits.pending == 0
 
 
@@ -219,7 +219,7 @@ def test_while_space_is_short_an_entry_has_few_commands() -> None:
 def test_commands_that_wait_when_the_space_is_used_up_are_refused_and_did_not_happen() -> None:
     commits = ProposalQueue(Limits())
     replies = [add(commits, envelope(number)) for number in range(3)]
-    commits.refuse_waiting(Unavailable("NoSpace", "full"))
+    commits.refuse_waiting_commands(Unavailable("NoSpace", "full"))
     assert [reply.refusal for reply in replies] == [("unavailable", "NoSpace")] * 3
     assert (commits.pending, commits.waiting_bytes, commits.take_batches(1, 0.0, 2)) == (0, 0, [])
 
@@ -257,6 +257,6 @@ def test_a_decoded_batch_stands_only_for_the_entry_that_was_proposed():
     queue, checks = ProposalQueue(Limits()), {"level": 1, "level_max": 1, "refusal": None}
     assert queue.add(envelope(1, not_after_ms=5), Kept(), deadline=1.0, state_time_ms=5, **checks)
     (entry,) = queue.take_batches(5, 0.0, 1, ClockReading(6, 1))
-    queue.record_proposed([(7, 2)], 1)
+    queue.record_proposed_batches([(7, 2)], 1)
     assert queue.batch_at(7, 2) == replace(decode_batch(entry), has_checked_versions=True)
     assert queue.batch_at(7, 3) is None

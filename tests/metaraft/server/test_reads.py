@@ -27,7 +27,7 @@ def add(reads: ReadQueue, ask: str, deadline: float = FAR) -> Kept:
 
 
 def answers(reads: ReadQueue, applied: int, run_query: Callable[[bytes], QueryAnswer] = run_query) -> bool:
-    return reads.serve_confirmed(applied, 10.0, 777, run_query, slice_s=math.inf)
+    return reads.serve_confirmed_reads(applied, 10.0, 777, run_query, slice_s=math.inf)
 
 
 def result(reply: Kept) -> object:
@@ -44,7 +44,7 @@ def test_a_read_is_answered_when_its_round_is_confirmed_and_its_index_applied() 
     third = add(reads, "c")
     reads.assign_to_read_index_round(2)
     assert not answers(reads, 100)
-    reads.confirm_round(1, 7)
+    reads.confirm_read_index_round(1, 7)
     assert not answers(reads, 6)
     assert first.open
     answers(reads, 7)
@@ -56,13 +56,13 @@ def test_lost_leadership_fails_the_unconfirmed_reads_only() -> None:
     reads = ReadQueue(Limits())
     confirmed = add(reads, "a")
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 7)
+    reads.confirm_read_index_round(1, 7)
     in_round = add(reads, "b")
     reads.assign_to_read_index_round(2)
     waiting = add(reads, "c")
     reads.handle_leadership_lost(leader=2)
     assert in_round.refusal == waiting.refusal == ("unavailable", "NotLeader")
-    reads.confirm_round(2, 9)
+    reads.confirm_read_index_round(2, 9)
     answers(reads, 9)
     assert result(confirmed) == "a!"
     assert in_round.body is None
@@ -73,7 +73,7 @@ def test_the_number_of_waiting_reads_is_limited() -> None:
     kept, refused = add(reads, "a"), add(reads, "b")
     assert refused.refusal == ("unavailable", "Overloaded")
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 1)
+    reads.confirm_read_index_round(1, 1)
     answers(reads, 1)
     assert result(kept) == "a!"
     assert add(reads, "c").open
@@ -83,7 +83,7 @@ def test_a_read_past_its_deadline_runs_no_query() -> None:
     reads = ReadQueue(Limits())
     late = add(reads, "a", deadline=9.0)
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 1)
+    reads.confirm_read_index_round(1, 1)
 
     def never(_ask: bytes) -> bytes:
         raise AssertionError
@@ -96,9 +96,9 @@ def test_long_responses_do_not_block_the_event_loop() -> None:
     reads = ReadQueue(Limits())
     replies = [add(reads, "a") for _ in range(3)]
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 1)
+    reads.confirm_read_index_round(1, 1)
     turns = 1
-    while reads.serve_confirmed(1, 10.0, 777, run_query, slice_s=-1.0):
+    while reads.serve_confirmed_reads(1, 10.0, 777, run_query, slice_s=-1.0):
         turns += 1
     assert turns == 3
     assert all(not reply.open for reply in replies)
@@ -108,7 +108,7 @@ def test_a_corrupt_database_ends_the_member_and_its_readers_can_retry_elsewhere(
     reads = ReadQueue(Limits())
     reply = add(reads, "a")
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 1)
+    reads.confirm_read_index_round(1, 1)
 
     def rotten(_ask: bytes) -> bytes:
         raise Corrupt("RowCorrupt", "a row does not match its checksum")
@@ -126,13 +126,13 @@ def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leade
 
     woken, due, left = add(reads, "a"), add(reads, "b", deadline=12.0), add(reads, "c")
     reads.assign_to_read_index_round(1)
-    reads.confirm_round(1, 7)
+    reads.confirm_read_index_round(1, 7)
     answers(reads, 7, run)
     news.add(b"a")
     answers(reads, 8, run)
     assert (result(woken), due.open, left.open) == ("a!", True, True)
     assert 10.0 < reads.held_until < 12.0
-    reads.serve_confirmed(8, reads.held_until, 777, run, slice_s=math.inf)
+    reads.serve_confirmed_reads(8, reads.held_until, 777, run, slice_s=math.inf)
     assert (result(due), left.open) == ("b!", True)
     reads.handle_leadership_lost(None)
     assert (left.open, left.body, reads.has_confirmed_reads) == (False, None, False)

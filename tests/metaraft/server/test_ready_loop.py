@@ -343,7 +343,7 @@ async def test_a_step_in_the_task_of_a_connection_waits_only_for_a_quick_disk(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick: bool
 ) -> None:
     monkeypatch.setattr(LatencyEstimate, "is_fast", quick)
-    monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
+    monkeypatch.setattr(LatencyEstimate, "has_last_sync_stalled", False)
     async with leading(tmp_path) as world:
         await asleep(world)
         last = world.journal.last_index
@@ -359,7 +359,7 @@ async def test_a_sync_that_fails_in_the_task_of_a_connection_ends_the_loop_and_i
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LatencyEstimate, "is_fast", True)
-    monkeypatch.setattr(LatencyEstimate, "has_stalled", False)
+    monkeypatch.setattr(LatencyEstimate, "has_last_sync_stalled", False)
     syncs = []
 
     def fail() -> None:
@@ -442,7 +442,7 @@ async def test_entries_with_a_waiting_client_are_applied_without_delay(nursery: 
     applier.advance_commit_index(1)
     await trio.testing.wait_all_tasks_blocked()
     assert database.calls == []
-    applier.apply_without_delay(2)
+    applier.apply_entries_without_delay(2)
     with trio.fail_after(TIMEOUT_S):
         await progress.until(applier, 1)
         applier.advance_commit_index(2)
@@ -487,4 +487,4 @@ async def test_a_slow_sync_is_announced_while_it_lasts_even_if_it_blocks_the_eve
         await asleep(world)
         sync, world.journal.sync = world.journal.sync, sync_after_announcements
         await answered(world.commit())
-        assert world.loop.slow_sync_s > 0
+        assert world.loop.longest_recent_sync_s > 0

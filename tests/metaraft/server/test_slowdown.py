@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import trio
 
-from metaraft.server.slowdown import CopyThrottle
+from metaraft.server.slowdown import DatabaseCopyThrottle
 
 
 async def test_the_factor_follows_the_commits_during_a_snapshot(autojump_clock):
-    slowdown, answers = CopyThrottle(), []
+    slowdown, answers = DatabaseCopyThrottle(), []
 
     async def factor_after(commit_s, *, is_sending=True):
         reply = slowdown.maybe_measure_reply_latency(SimpleNamespace(ok=answers.append), trio.current_time())

@@ -19,7 +19,7 @@ from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
 from metaraft.server.journal_reserve import JournalSpaceReserve
 from metaraft.server.member import Member
-from metaraft.server.read_only import ReadOnlyMember, find_readable_index
+from metaraft.server.read_only import ReadOnlyMember, find_readable_log_index
 from metaraft.storage.latency import LatencyEstimate
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import bucket_names, client_of, cluster_folder, identity, members_of, new_bucket, soon
@@ -35,7 +35,7 @@ def test_a_preview_has_the_rows_that_the_database_gets_later(tmp_path, seed):
     entries = list(islice(run(seed), 90))
     with closing(new_store(tmp_path / "s")) as store:
         store.apply(entries[:30])
-        with closing(store.open_preview()) as preview:
+        with closing(store.open_in_memory_preview()) as preview:
             for part in (entries[30:60], entries[60:]):
                 preview.apply(part)
                 store.apply(part)
@@ -48,7 +48,10 @@ def test_a_preview_does_not_deny_a_row_whose_key_is_damaged(tmp_path):
         store.apply(list(islice(run(0), 30)))
         with store.reader() as rows:
             key = max((key for key, _ in rows.scan(b"\0", b"\xff")), key=len)
-        with closing(store.open_preview()) as preview, (tmp_path / "s" / DATA_FILE).open("r+b", buffering=0) as file:
+        with (
+            closing(store.open_in_memory_preview()) as preview,
+            (tmp_path / "s" / DATA_FILE).open("r+b", buffering=0) as file,
+        ):
             damaged = file.read(store.used_bytes).replace(key, key[:-1] + bytes([key[-1] ^ 1]))
             file.seek(0)
             file.write(damaged)
@@ -77,7 +80,7 @@ def test_only_the_newest_log_of_a_read_only_majority_is_read(others, expected):
     ends = {2: LogEnd("i", 2, 9, True)} | others
     own, *statuses = (MemberStatus(slot, "", "follower", log_end=end) for slot, end in ends.items())
     membership = Membership(dict.fromkeys((1, 2, 3), SlotAssignment("i")))
-    assert find_readable_index(own, statuses, membership, dict.fromkeys(range(5, 10), 2).get) == expected
+    assert find_readable_log_index(own, statuses, membership, dict.fromkeys(range(5, 10), 2).get) == expected
 
 
 async def test_a_read_only_member_serves_what_only_its_journal_has():

@@ -19,7 +19,7 @@ LATER_MS = START_MS + 100_000_000
 def create_snapshot(store: Store, file: Path) -> SnapshotInfo:
     """Copy a database that nothing changes meanwhile."""
     file.write_bytes(b"")
-    with store.open_for_copy() as (tree, _):
+    with store.open_tree_for_copying() as (tree, _):
         steps = CopyWorker(CopyJob(str(store.directory), str(file), 1 << 30), tree)
         steps.run(Begin())
         copied = steps.run(Read([], True))

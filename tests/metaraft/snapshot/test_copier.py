@@ -30,22 +30,23 @@ class Killed(Exception):
 
 
 class Source:
-    """A database that takes the entries of a seed. `on_step` is called before and after each step of its copy."""
+    """A database that takes the entries of a seed. `on_ready_loop_step` is called before and after each step of its
+    copy."""
 
     def __init__(self, folder, patch, seed=1, entries=100, batch_bytes=16 * KIB):
         self.folder, self.store, self.seed = folder, new_store(folder / "store"), seed
         self.log = list(itertools.islice(run(seed), entries + 100))
         self.store.apply(self.log[:entries])
         self.hashes = {entries: self.store.summarize().set_hash}
-        self.on_step, self.children = lambda: None, []
+        self.on_ready_loop_step, self.children = lambda: None, []
         self.file = folder / "copy" / DATA_FILE
         self.file.parent.mkdir()
         step, open_process = copier._run_unless_copy_failed, trio.lowlevel.open_process
 
         async def watched_step(*arguments):
-            self.on_step()
+            self.on_ready_loop_step()
             result = await step(*arguments)
-            self.on_step()
+            self.on_ready_loop_step()
             return result
 
         async def open_child(*arguments, **options):
@@ -82,7 +83,7 @@ async def test_after_a_kill_at_any_step_the_next_copy_has_the_set_hash_of_its_so
         if random.random() < 0.2:
             source.write()
 
-    source.on_step = on_step
+    source.on_ready_loop_step = on_step
     for fatal in itertools.count():  # noqa: B007 - `on_step` reads it
         steps = itertools.count()
         with suppress(Killed):
@@ -105,7 +106,7 @@ async def test_after_a_kill_at_any_step_the_next_copy_has_the_set_hash_of_its_so
 async def test_a_copy_under_writes_is_a_backup_file_of_one_entry(tmp_path, monkeypatch, entries_per_step, is_cold):
     monkeypatch.setattr(batches, "cacheable_database_bytes", lambda: 0 if is_cold else 1 << 40)
     source = Source(tmp_path, monkeypatch)
-    source.on_step = lambda: source.write(entries_per_step)
+    source.on_ready_loop_step = lambda: source.write(entries_per_step)
     source.check(snapshot := await source.copy())
     assert snapshot.index > 100
     assert finalize_backup_file(source.file, snapshot, "1") == verify_backup_file(source.file)[0]
@@ -113,7 +114,7 @@ async def test_a_copy_under_writes_is_a_backup_file_of_one_entry(tmp_path, monke
 
 async def test_the_set_hash_reveals_a_change_that_the_copy_has_missed(tmp_path, monkeypatch):
     source = Source(tmp_path, monkeypatch)
-    source.on_step = source.write
+    source.on_ready_loop_step = source.write
     monkeypatch.setattr(spool.ChangedKeySpool, "add", lambda *_: None)
     with pytest.raises(Corrupt, match="checksum of all rows"):
         source.check(await source.copy())
@@ -132,7 +133,7 @@ def test_a_spool_has_the_keys_of_a_commit_that_began_before_it_and_keeps_those_o
 async def test_changes_that_outrun_the_copy_end_it(tmp_path, monkeypatch):
     monkeypatch.setattr(spool, "SPOOL_BYTES_MAX", 2 * KIB)
     source = Source(tmp_path, monkeypatch)
-    source.on_step = lambda: source.write(50)
+    source.on_ready_loop_step = lambda: source.write(50)
     with pytest.raises(Unavailable, match="faster than it can be copied"):
         await source.copy()
 
@@ -141,7 +142,7 @@ async def test_a_compaction_ends_the_copy(tmp_path, monkeypatch):
     source = Source(tmp_path, monkeypatch)
     await source.copy()
     other = open_store(source.file.parent)
-    source.file, source.on_step = tmp_path / "second", lambda: source.store.swap_files_with(other)
+    source.file, source.on_ready_loop_step = tmp_path / "second", lambda: source.store.swap_files_with(other)
     with pytest.raises(Unavailable, match="compacted"):
         await source.copy()
 
@@ -160,16 +161,16 @@ async def test_a_child_process_that_dies_or_hangs_fails_only_its_copy(tmp_path, 
     monkeypatch.setattr(copier, "THREAD_BYTES_MAX", 0)
     monkeypatch.setattr(copier, "_CHILD_EXIT_TIMEOUT_S", 0.1)
     steps = itertools.count()
-    source.on_step = lambda: next(steps) == 5 and source.children[-1].kill()  # in its second transaction
+    source.on_ready_loop_step = lambda: next(steps) == 5 and source.children[-1].kill()  # in its second transaction
     with pytest.raises(Unavailable, match="has exited"):
         await source.copy()
     await source.children[-1].wait()
     assert source.store.release_dead_readers()
-    source.on_step = lambda: source.children[-1].send_signal(signal.SIGSTOP)
+    source.on_ready_loop_step = lambda: source.children[-1].send_signal(signal.SIGSTOP)
     with pytest.raises(Unavailable, match="hangs"):
         await source.copy(hang_s=0.1)
     assert await source.children[-1].wait() == -signal.SIGKILL
-    source.on_step = source.write
+    source.on_ready_loop_step = source.write
     source.check(await source.copy())
 
 
@@ -195,7 +196,7 @@ async def test_during_a_copy_the_source_grows_by_under_2_kb_for_each_put(tmp_pat
     commit(CreateBucket("b", "o", COPIES))
     for _ in range(20):
         write(100)
-    source.on_step, before, puts = write, store.used_bytes, 0
+    source.on_ready_loop_step, before, puts = write, store.used_bytes, 0
     source.check(await source.copy())
     assert puts > 250
     assert (store.used_bytes - before) / puts < 2000
@@ -205,7 +206,7 @@ async def test_all_pages_are_requested_before_their_rows_are_read(tmp_path, monk
     source, requested = Source(tmp_path, monkeypatch), set()
     monkeypatch.setattr(ordered_rows, "_PREFETCH_LEAVES", 4)
     monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
-    with source.store.open_for_copy() as (tree, _), tree.env.begin() as txn:
+    with source.store.open_tree_for_copying() as (tree, _), tree.env.begin() as txn:
         leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
         for key, _ in ordered_rows.PrefetchingReader(tree, txn).rows(b""):
             assert {number for low, number in leaves if low <= key} <= requested
@@ -216,7 +217,7 @@ async def test_a_lifecycle_scan_in_a_thread_requests_the_leaves_of_its_range_alo
     source, requested = Source(tmp_path, monkeypatch), set()
     monkeypatch.setattr(ordered_rows, "_PREFETCH_LEAVES", 4)
     monkeypatch.setattr(ordered_rows.PrefetchingReader, "_prefetch_pages", lambda _, pages: requested.update(pages))
-    with source.store.open_for_copy() as (tree, _):
+    with source.store.open_tree_for_copying() as (tree, _):
         txn, gaps = tree.begin()
         with txn:
             leaves = list(tree.leaves(tree.read_root(txn.id()), b""))
@@ -244,11 +245,11 @@ async def test_steps_take_longer_by_the_slowdown_and_all_keep_one_rate(tmp_path,
 async def test_a_copy_reports_its_progress(tmp_path, monkeypatch):
     source, seen = Source(tmp_path, monkeypatch), []
     copies = DatabaseCopier(source.store, SMALL)
-    source.on_step = lambda: seen.append(copies.progress()[0].percent)
+    source.on_ready_loop_step = lambda: seen.append(copies.progress()[0].percent)
     source.file.touch()
     with copies.begin_copy("a mirror") as copy:
         await copy.write_to_file(source.file)
-        copy.begin_step("check", 8)(2)
+        copy.begin_progress_step("check", 8)(2)
         assert copies.progress() == (CopyProgress("a mirror", "check", 25),)
     assert (seen[0], seen[-1], copies.progress()) == (0, 100, ())
     assert seen == sorted(seen)

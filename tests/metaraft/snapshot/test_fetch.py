@@ -106,13 +106,13 @@ class Lagging:
 
     async def fetch(self) -> None:
         """Fetch until the process would end."""
-        self.fetcher.set_needed(2, needed=True)
+        self.fetcher.set_snapshot_needed(2, needed=True)
         with pytest.raises(RestartToInstall):
             await self.fetcher.run()
 
     async def fetch_in_vain(self, attempts: Callable[[], bool]) -> None:
         """Fetch until `attempts` is true; the process must not end before."""
-        self.fetcher.set_needed(2, needed=True)
+        self.fetcher.set_snapshot_needed(2, needed=True)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.fetcher.run)
             while not attempts():  # noqa: ASYNC110 - no event has the count
@@ -202,7 +202,7 @@ async def test_a_disk_error_during_verification_ends_the_member(
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(fetch, "verify_snapshot_in_thread", unreadable)
-    lagging.fetcher.set_needed(2, needed=True)
+    lagging.fetcher.set_snapshot_needed(2, needed=True)
     with pytest.raises(DiskFailed, match="Input/output error"):
         await lagging.fetcher.run()
 
@@ -238,14 +238,14 @@ async def test_a_member_turns_to_the_new_leader_only_when_the_previous_one_fails
     asked = []
 
     async def call(slot: int, method: Method, body: bytes, deadline: float) -> bytes:
-        lagging.fetcher.set_needed(2, needed=True)
+        lagging.fetcher.set_snapshot_needed(2, needed=True)
         if slot == 2:
             return await leader.call(slot, method, body, deadline)
         asked.append(method)
         raise Unavailable("CopyUnderWay" if len(asked) <= 10 else "NotConnected", "of the previous leader")
 
     lagging.fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)
-    lagging.fetcher.set_needed(3, needed=True)
+    lagging.fetcher.set_snapshot_needed(3, needed=True)
     with pytest.raises(RestartToInstall):
         await lagging.fetcher.run()
     assert asked == [Method.SNAPSHOT_OFFER] * (10 + fetch.FAILURES_MAX)
@@ -349,7 +349,7 @@ async def test_a_member_that_has_caught_up_by_the_log_installs_no_snapshot(
 ) -> None:
     def caught_up(number: int, piece: bytes) -> bytes:
         if number == 8:
-            lagging.fetcher.set_needed(2, needed=False)
+            lagging.fetcher.set_snapshot_needed(2, needed=False)
         return piece
 
     leader.spoil = caught_up
@@ -390,7 +390,7 @@ async def test_followers_are_asked_before_the_leader(leader, lagging, autojump_c
         return await leader.call(slot, *rest)
 
     fetcher = SnapshotFetcher(lagging.folder, lagging.journal, cluster_id=CLUSTER, call=call)
-    fetcher.set_needed(2, needed=True, followers=(3, 4))
+    fetcher.set_snapshot_needed(2, needed=True, followers=(3, 4))
     with pytest.raises(RestartToInstall):
         await fetcher.run()
     assert asked[:3] == [3, 4, 2]
@@ -398,7 +398,7 @@ async def test_followers_are_asked_before_the_leader(leader, lagging, autojump_c
 
 async def test_a_snapshot_whose_log_was_released_is_given_up_with_a_reason(leader, lagging, autojump_clock):
     def release(number, piece):
-        lagging.fetcher.set_needed(2, needed=True, index_min=ENTRIES + 1)
+        lagging.fetcher.set_snapshot_needed(2, needed=True, index_min=ENTRIES + 1)
         return piece
 
     leader.spoil = release

@@ -8,7 +8,7 @@ from cluster.limits import GIB, MIB, Limits
 from metaraft.protocol.messages import LeaderUpdate
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.membership import LAG_ENTRIES_MAX, NO_MEMBERS
-from metaraft.snapshot.log_retention import NO_PROGRESS_TIMEOUT_S, LogRetention, RetentionLimits
+from metaraft.snapshot.log_retention import NO_PROGRESS_TIMEOUT_S, LogRetention, LogRetentionLimits
 
 SNAPSHOT, LAST = 1000, 9000
 
@@ -23,8 +23,8 @@ def retention():
 
 def cut(retention, last=LAST, *, tail=0, absent=0, most=GIB):
     """Where a log is cut whose entries have one byte each."""
-    journal = SimpleNamespace(compaction_index_keeping=lambda size: max(1, last - size))
-    return retention.compaction_index(journal, RetentionLimits(tail, absent, most), last)
+    journal = SimpleNamespace(compaction_index_keeping_bytes=lambda size: max(1, last - size))
+    return retention.compaction_index(journal, LogRetentionLimits(tail, absent, most), last)
 
 
 def note(retained):
@@ -57,17 +57,17 @@ def test_the_log_is_released_for_a_member_that_falls_additional_behind(retention
 
 
 def test_the_member_that_needs_most_decides(retention):
-    retention.follow_leader(note({2: SNAPSHOT, 3: SNAPSHOT + 1}), 0.0)
+    retention.adopt_leader_retention(note({2: SNAPSHOT, 3: SNAPSHOT + 1}), 0.0)
     assert cut(retention) == SNAPSHOT
     assert kept_from(retention, 1, match=LAST) == SNAPSHOT + 1
 
 
 def test_a_follower_keeps_what_its_leader_keeps_and_goes_on_as_the_next_leader(retention):
     follower = LogRetention()
-    follower.follow_leader(note(retention.retention_start_by_slot), 0.0)
+    follower.adopt_leader_retention(note(retention.retention_start_by_slot), 0.0)
     assert cut(follower) == SNAPSHOT
     assert kept_from(follower, 10 * NO_PROGRESS_TIMEOUT_S) == SNAPSHOT
-    follower.follow_leader(note({}), 11 * NO_PROGRESS_TIMEOUT_S)
+    follower.adopt_leader_retention(note({}), 11 * NO_PROGRESS_TIMEOUT_S)
     assert cut(follower) == LAST
 
 
@@ -100,4 +100,4 @@ def test_the_log_is_kept_for_an_absent_member_unless_it_needs_a_snapshot_anyway(
 )
 def test_the_allowance_follows_database_and_drive_unless_the_operator_has_set_it(limits, database, free, expected):
     sizes = {"log_bytes": 50 * MIB, "database_bytes": database * MIB, "free": (free - 50) * MIB, "total": 30 * GIB}
-    assert RetentionLimits.compute(Limits(**limits), **sizes) == tuple(size * MIB for size in expected)
+    assert LogRetentionLimits.compute(Limits(**limits), **sizes) == tuple(size * MIB for size in expected)

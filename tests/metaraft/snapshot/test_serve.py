@@ -71,7 +71,7 @@ class World:
             nonlocal refused
             wanted, refused = SnapshotRequest(last_index, refused, takes_batches=in_batches), ""
             try:
-                return await self.snapshots.handle_offer(request(encode(wanted), slot))
+                return await self.snapshots.handle_snapshot_offer(request(encode(wanted), slot))
             except Unavailable as error:
                 if error.code != "CopyUnderWay":
                     raise
@@ -80,13 +80,15 @@ class World:
         return _decode_copied(await until(ask))
 
     async def read(self, snapshot: SnapshotInfo, offset: int, length: int, slot: int = 2) -> bytes:
-        return await self.snapshots.handle_read(request(encode(SnapshotPiece(snapshot.blake3, offset, length)), slot))
+        return await self.snapshots.handle_snapshot_read(
+            request(encode(SnapshotPiece(snapshot.blake3, offset, length)), slot)
+        )
 
     async def done(self, snapshot: SnapshotInfo, slot: int = 2) -> None:
         """The member has all of it."""
-        await self.snapshots.handle_done(request(encode(SnapshotPiece(snapshot.blake3)), slot))
+        await self.snapshots.handle_snapshot_done(request(encode(SnapshotPiece(snapshot.blake3)), slot))
 
-    async def read_all(self, snapshot, slot=2):
+    async def read_metrics_of_all_processes(self, snapshot, slot=2):
         return b"".join([await self.read(snapshot, at, 3000, slot) for at in range(0, snapshot.size, 3000)])
 
     def write(self):
@@ -98,10 +100,10 @@ class World:
 
     async def call(self, _slot, method, body, _deadline):
         handlers = {
-            Method.SNAPSHOT_OFFER: self.snapshots.handle_offer,
-            Method.SNAPSHOT_READ: self.snapshots.handle_read,
+            Method.SNAPSHOT_OFFER: self.snapshots.handle_snapshot_offer,
+            Method.SNAPSHOT_READ: self.snapshots.handle_snapshot_read,
         }
-        return await handlers.get(method, self.snapshots.handle_done)(request(body))
+        return await handlers.get(method, self.snapshots.handle_snapshot_done)(request(body))
 
 
 @asynccontextmanager
@@ -144,7 +146,7 @@ async def test_a_member_gets_the_batches_of_a_changing_database_and_installs_the
         Journal.create(folder / "journal", cluster_id=CLUSTER, slot=1, incarnation="i")
         journal = Journal.open(folder / "journal", cluster_id=CLUSTER, slot=1, incarnation="i", limits=FAST)
         fetcher = fetch.SnapshotFetcher(folder, journal, cluster_id=CLUSTER, call=call)
-        fetcher.set_needed(2, needed=True)
+        fetcher.set_snapshot_needed(2, needed=True)
         with pytest.raises(RestartToInstall):
             await fetcher.run()
         wanted = world.store.verify_rows()
@@ -163,7 +165,7 @@ async def test_a_member_of_an_earlier_release_gets_a_file_with_its_hash_in_the_o
         assert [file.name for file in tmp_path.iterdir()] == ["store"]
         world.write()
         assert await world.offer(in_batches=False) == snapshot
-        content = await world.read_all(snapshot)
+        content = await world.read_metrics_of_all_processes(snapshot)
         assert snapshot.blake3 == blake3(content).hexdigest()
         assert (await world.offer(ENTRIES, in_batches=False)).index == ENTRIES + 5
     (tmp_path / "received").write_bytes(content)
@@ -215,7 +217,11 @@ async def test_an_impossible_range_is_refused(tmp_path: Path, offset: int, lengt
 @pytest.mark.parametrize("method", [Method.SNAPSHOT_OFFER, Method.SNAPSHOT_READ])
 async def test_an_undecodable_request_is_refused(tmp_path: Path, method: Method) -> None:
     async with serving(tmp_path) as world:
-        handler = world.snapshots.handle_offer if method == Method.SNAPSHOT_OFFER else world.snapshots.handle_read
+        handler = (
+            world.snapshots.handle_snapshot_offer
+            if method == Method.SNAPSHOT_OFFER
+            else world.snapshots.handle_snapshot_read
+        )
         for body in (b"", b"\xc1", encode("x"), b"\x91\xa1\xff"):
             with pytest.raises(TrilithError, match="cannot be decoded"):
                 await handler(request(body))

@@ -80,14 +80,14 @@ async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_un
 
 @pytest.mark.exhaustive
 async def test_one_snapshot_is_enough_although_its_transfer_outlasts_the_tail_and_the_leader(monkeypatch) -> None:
-    fetching, go_on, receive = trio.Event(), trio.Event(), SnapshotFetcher._download
+    fetching, go_on, receive = trio.Event(), trio.Event(), SnapshotFetcher._download_snapshot
 
     async def receive_slowly(*arguments):
         fetching.set()
         await go_on.wait()
         await receive(*arguments)
 
-    monkeypatch.setattr(SnapshotFetcher, "_download", receive_slowly)
+    monkeypatch.setattr(SnapshotFetcher, "_download_snapshot", receive_slowly)
     async with one_left_behind() as (members, client, slot):
         others = set(members.running)
         await members.start(slot)

@@ -186,9 +186,9 @@ def loaded(world: World):
 
 
 LAGGING = [
-    "before metaraft.snapshot.fetch:write_batches",
+    "before metaraft.snapshot.fetch:write_row_batches_to_file",
     "after metaraft.snapshot.batches:_write_batch",
-    "after metaraft.snapshot.fetch:write_batches",
+    "after metaraft.snapshot.fetch:write_row_batches_to_file",
     "before metaraft.snapshot.fetch:verify_snapshot_in_thread",
     "before metaraft.snapshot.fetch:write_install_marker",
     "before metaraft.snapshot.install:write_all",
@@ -198,12 +198,12 @@ LAGGING = [
 """Points at the lagging member, before it ends to install the snapshot."""
 
 INSTALLING = [
-    "after metaraft.snapshot.install:_read_marker",
+    "after metaraft.snapshot.install:_read_install_marker",
     "before metaraft.journal.journal:Journal.reset",
     "after metaraft.journal.journal:Journal.reset",
     "after metaraft.journal.journal:Journal.sync",
-    "before metaraft.snapshot.install:_remove_marker",
-    "after metaraft.snapshot.install:_remove_marker",
+    "before metaraft.snapshot.install:_remove_install_marker",
+    "after metaraft.snapshot.install:_remove_install_marker",
     "after metaraft.journal.journal:Journal.compact",
 ]
 """Points at its next start."""
@@ -213,7 +213,7 @@ SENDING = [
     "before metaraft.snapshot.serve:_SnapshotTransfer.add_piece",
     "before metaraft.snapshot.serve:_SnapshotTransfer.read_piece",
     "after metaraft.snapshot.copy_steps:CopyWorker._copy_next_batch",
-    "before metaraft.snapshot.serve:SnapshotServer.handle_done",
+    "before metaraft.snapshot.serve:SnapshotServer.handle_snapshot_done",
 ]
 """Points at the source."""
 

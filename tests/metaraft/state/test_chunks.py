@@ -12,14 +12,14 @@ from metaraft.protocol.commands.chunks import (
     MarkGarbage,
     ReleaseChunkReferences,
     StoredChunk,
-    garbage_cursor,
+    mark_garbage_cursor,
 )
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Chunk, Disk, ErasureCoded, Replicated, Scheme
 from metaraft.protocol.queries.chunks import CountGarbage, GetHolders
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, ObjectDone, ReferencesReleased
-from metaraft.query.chunks import count_garbage
+from metaraft.query.chunks import count_garbage_chunks
 from metaraft.rows.schema import Kind, disk_key
 from metaraft.state.chunks import ROWS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, encode, put_chunks, with_bucket
@@ -429,9 +429,9 @@ def test_a_refused_batch_drops_nothing():
 
 def test_counting_and_marking_divide_the_garbage_at_a_revision():
     metadata, marked = marked_chunks("x", "y", "z")
-    first = count_garbage(metadata.rows, 1, CountGarbage(marked.horizon), 2)
-    second = count_garbage(metadata.rows, 1, CountGarbage(marked.horizon, first.cursor), 2)
+    first = count_garbage_chunks(metadata.rows, 1, CountGarbage(marked.horizon), 2)
+    second = count_garbage_chunks(metadata.rows, 1, CountGarbage(marked.horizon, first.cursor), 2)
     assert (first.chunks, second.chunks, second.cursor) == (2, 1, None)
     for revision, before in ((first.oldest, 0), (first.oldest + 1, 3)):
         assert metadata.ask(CountGarbage(revision)).chunks == before
-        assert len(metadata.do(MarkGarbage(marked.horizon, 10, garbage_cursor(revision))).chunks) == 3 - before
+        assert len(metadata.do(MarkGarbage(marked.horizon, 10, mark_garbage_cursor(revision))).chunks) == 3 - before

@@ -12,7 +12,7 @@ from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import POOLS, ErasureCoded, Replicated
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.zones import Zones
-from metaraft.rows.classes import class_key
+from metaraft.rows.classes import storage_class_key
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import parse_scheme, scheme_bytes
 from tests.metaraft.metadata import disk_id, put, with_bucket
@@ -94,9 +94,9 @@ def test_a_class_counts_its_versions_and_uploads_and_stays_while_it_has_any(meta
     counted = metadata.ask(GetSpace()).space.classes["GLACIER"]
     assert (counted.bytes, counted.objects, counted.uploads) == (2 * first.size, 2, 1)
     assert find_wrong_counters(metadata.rows) == WrongCounters()
-    metadata.rows.put(class_key("GLACIER"), encode_row(replace(counted, objects=3)))
+    metadata.rows.put(storage_class_key("GLACIER"), encode_row(replace(counted, objects=3)))
     assert len(find_wrong_counters(metadata.rows).classes) == 1
-    metadata.rows.put(class_key("GLACIER"), encode_row(counted))
+    metadata.rows.put(storage_class_key("GLACIER"), encode_row(counted))
     for command in (DeleteObject("b", "a"), put("c"), AbortUpload("b", "u", upload.upload_id)):
         assert metadata.do(RemoveClass("GLACIER")).code == "ClassInUse"
         metadata.do(command)

@@ -8,9 +8,9 @@ from metaraft.protocol.commands.buckets import SetCompression
 from metaraft.protocol.compression import Compression, Frames
 from metaraft.protocol.model import Part
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 from metaraft.rows.savings import compression_saving_key
-from metaraft.state.objects import invalid_part
+from metaraft.state.objects import invalid_part_reason
 from tests.metaraft.metadata import COPIES, with_bucket
 from tests.metaraft.state.rewrite_commands import ENCRYPTION, change, done, put_large, queued, ref, stage, swap
 from tests.metaraft.versions import versions
@@ -19,7 +19,7 @@ COMPRESS = SetCompression("b", Compression(plain=True, encrypted=True, existing=
 
 
 def framed(name, size):
-    return replace(ref(name, size), stored=Frames.from_lengths(size, [10]))
+    return replace(ref(name, size), stored=Frames.from_frame_lengths(size, [10]))
 
 
 def compressing(metadata, one, start=0, offset=0):
@@ -32,8 +32,10 @@ def compressing(metadata, one, start=0, offset=0):
 )
 def test_a_part_with_impossible_frames_is_invalid(size, lengths):
     part = Part(100, b"", (framed("a", 100),), COPIES, compressed=True)
-    assert invalid_part(part) is None
-    assert invalid_part(replace(part, chunks=(replace(part.chunks[0], stored=Frames.from_lengths(size, lengths)),)))
+    assert invalid_part_reason(part) is None
+    assert invalid_part_reason(
+        replace(part, chunks=(replace(part.chunks[0], stored=Frames.from_frame_lengths(size, lengths)),))
+    )
 
 
 def test_a_draft_takes_only_compressed_chunks_that_continue_at_its_offset():
@@ -58,7 +60,7 @@ def test_no_version_waits_after_the_switch_off_or_for_the_key_of_a_client():
     change(metadata, COMPRESS)
     bucket, (version,) = metadata.ask(GetBucket("b")).bucket, versions(metadata, "k")
     for mode in ("s3", "customer"):
-        assert storage_goal(bucket, replace(version, encryption=replace(ENCRYPTION, mode=mode))).compress == (
+        assert target_storage_format(bucket, replace(version, encryption=replace(ENCRYPTION, mode=mode))).compress == (
             mode == "s3"
         )
     done(metadata, compressing(metadata, framed("a", 400)))

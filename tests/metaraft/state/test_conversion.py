@@ -12,7 +12,7 @@ from metaraft.protocol.model import AssembledBody, ErasureCoded, Parts, Replicat
 from metaraft.protocol.queries.buckets import BucketFound, GetBucket
 from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
 from metaraft.protocol.results import BucketDone, ChunksConverted, LeaseGranted, PartDone
-from metaraft.rows.schema import Kind, assembly_key, scheme_bytes
+from metaraft.rows.schema import Kind, scheme_bytes, upload_assembly_key
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
 from tests.metaraft.state.references import convert, recount
 from tests.metaraft.versions import (
@@ -185,7 +185,7 @@ def test_level_1_accepts_only_the_scheme_of_the_bucket() -> None:
     assembly = assembly_row(metadata, upload)
     assert assembly is not None
     assert (assembly.count, assembly.bucket_id) == (3, 0)
-    row = metadata.rows.get(assembly_key(1, upload.upload_id))
+    row = metadata.rows.get(upload_assembly_key(1, upload.upload_id))
     assert len(decode(row)) == 4, "members of the first release write the same bytes"
 
 

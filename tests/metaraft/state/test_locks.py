@@ -44,4 +44,6 @@ def test_apply_refuses_a_lock_that_the_api_would_not_send() -> None:
     ],
 )
 def test_the_years_of_a_default_are_calendar_years(start: str, years: int, end: str) -> None:
-    assert DefaultRetention("GOVERNANCE", years=years).retention_from(parse_iso_ms(start)).until_ms == parse_iso_ms(end)
+    assert DefaultRetention("GOVERNANCE", years=years).retention_starting_at_time(
+        parse_iso_ms(start)
+    ).until_ms == parse_iso_ms(end)

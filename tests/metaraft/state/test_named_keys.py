@@ -4,7 +4,7 @@ from random import Random
 
 from msgspec.structs import replace
 
-from metaraft.check.named_keys import compare_key_uses
+from metaraft.check.named_keys import verify_named_key_use_counts
 from metaraft.protocol.check import NamedKeyFindings, ObjectWithMissingKey
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
@@ -72,11 +72,11 @@ def test_the_counts_are_exact_after_any_commands() -> None:
             newest += 1
             assert not isinstance(meta.do(rotate(newest)), Failed)
         if step % 150 == 149:
-            outdated = meta.ask(ListNamedKeys()).keys[0].outdated_count
+            outdated = meta.ask(ListNamedKeys()).keys[0].outdated_key_use_count
             assert rewrap_all(meta, newest, rows_max=7) == outdated > 0
-            assert meta.ask(ListNamedKeys()).keys[0].outdated_count == 0
+            assert meta.ask(ListNamedKeys()).keys[0].outdated_key_use_count == 0
         if step % 5 == 0:
-            assert compare_key_uses(meta.rows, DEFAULT_SPACE) == NamedKeyFindings(), command
+            assert verify_named_key_use_counts(meta.rows, DEFAULT_SPACE) == NamedKeyFindings(), command
     assert len(kinds) == 9
 
 
@@ -89,9 +89,9 @@ def test_a_key_in_use_is_removed_only_if_the_command_says_so_and_then_takes_no_w
     assert meta.code(put_under("z", wrapped())) == "NoSuchNamedKey"
     meta.do(AddNamedKey("k", OTHER_ID, KeyVersion(1, b"another")))
     assert meta.code(put_under("z", wrapped())) == "NoSuchNamedKey"
-    assert meta.ask(ListNamedKeys()).keys[0].unreadable_count == 2
+    assert meta.ask(ListNamedKeys()).keys[0].unreadable_object_count == 2
     lost = [ObjectWithMissingKey("b", "x", "k"), ObjectWithMissingKey("b", "y", "k", upload_id=upload.upload_id.hex())]
-    assert compare_key_uses(meta.rows, DEFAULT_SPACE) == NamedKeyFindings([], 2, lost)
+    assert verify_named_key_use_counts(meta.rows, DEFAULT_SPACE) == NamedKeyFindings([], 2, lost)
     meta.do(RemoveNamedKey("k"))  # the new key has no use
     meta.do(DeleteObject("b", "x"))
     meta.do(DeleteBucket("b", with_uploads=True))
@@ -175,6 +175,6 @@ def test_a_wrong_count_is_found() -> None:
     meta = with_key()
     meta.do(put_under("x", wrapped()))
     meta.rows.put(key_use_row_key("k", ID, 1), encode_row(KeyVersionUsage(ID, 1, versions=2)))
-    assert compare_key_uses(meta.rows, DEFAULT_SPACE).wrong == [
+    assert verify_named_key_use_counts(meta.rows, DEFAULT_SPACE).wrong == [
         "version 1 of the encryption key k has a wrong use count for 'versions': 2 recorded, 1 found"
     ]

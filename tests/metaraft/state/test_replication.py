@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from metaraft.check.features import find_backlog_errors
+from metaraft.check.features import find_replication_backlog_errors
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import ApplyExpiries, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetTags
@@ -206,7 +206,7 @@ def test_the_check_finds_rows_that_are_missing_from_a_backlog():
     first, second = meta.heads()
     meta.rows.delete(backlog_entry_key(DEFAULT_SPACE, meta.link.link_id, "a", first.revision))
     meta.rows.delete(backlog_date_key(DEFAULT_SPACE, meta.link.link_id, second))
-    counters, stray = find_backlog_errors(meta.rows, DEFAULT_SPACE)
+    counters, stray = find_replication_backlog_errors(meta.rows, DEFAULT_SPACE)
     assert counters.endswith(
         "has 1 versions, 4 bytes and 0 failures, but its counters show 2 versions, 8 bytes and 0 failures"
     )
@@ -243,7 +243,7 @@ def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed
             if delivery is not None and delivery.state != "completed":
                 waiting.append((one.size, delivery.state == "failed"))
         assert (link.waiting_bytes, link.failed) == tuple(map(sum, zip((0, 0), *waiting, strict=True)))
-        assert not list(find_backlog_errors(meta.rows, DEFAULT_SPACE))
+        assert not list(find_replication_backlog_errors(meta.rows, DEFAULT_SPACE))
         assert 2 * link.waiting == 2 * len(waiting) == meta.count(Kind.BACKLOG) - len(meta.heads(express=True))
     assert meta.code(RemoveTarget("t")) == "TargetInUse"
     meta.do(SetReplication("b", None))

@@ -152,8 +152,8 @@ def test_an_obstacle_stays_until_each_steward_that_met_it_is_clear():
         m.do(RecordLinkError(m.link.link_id, text, epoch))
         m.do(RecordRewriteError("b", "", 0, "Code", text, epoch))
         assert m.link.error == m.ask(ListRewrites()).buckets["b"].obstacle == shown
-        assert m.link.obstacles.reason_for_share(m.shares["a" if epoch == a else "b"]) == text
-        assert m.link.obstacles.reason_for_share(Share(0)) == (shown if shown in ("", "x") else None)
+        assert m.link.obstacles.reason_for_work_share(m.shares["a" if epoch == a else "b"]) == text
+        assert m.link.obstacles.reason_for_work_share(Share(0)) == (shown if shown in ("", "x") else None)
 
 
 @pytest.mark.parametrize("still_fails", [False, True])

@@ -186,7 +186,7 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
     nursery.start_soon(applier.run)
     for index in (1, 2, 3):
         if leads:
-            applier.apply_without_delay(index)
+            applier.apply_entries_without_delay(index)
         applier.advance_commit_index(index)
         await trio.testing.wait_all_tasks_blocked()
         assert len(executed) == (index if leads else 0)
@@ -220,7 +220,7 @@ def on_slow_disk(nursery, monkeypatch):
         applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None, linger_s=open_s)
         nursery.start_soon(applier.run)
         for index in range(1, count + 1):
-            applier.apply_without_delay(index)
+            applier.apply_entries_without_delay(index)
             applier.advance_commit_index(index)
             await until(lambda: len(executed) == applier.commit)
         return applier
@@ -269,7 +269,7 @@ async def on_quick_disk(nursery, monkeypatch, mock_clock):
         monkeypatch.setattr(LatencyEstimate, "is_fast", True)
         applier = Applier(database, database, on_executed=lambda _: None, on_applied=lambda: None)
         nursery.start_soon(applier.run)
-        applier.apply_without_delay(SLICE_ENTRIES_MAX)
+        applier.apply_entries_without_delay(SLICE_ENTRIES_MAX)
         return applier
 
     return start
@@ -314,4 +314,4 @@ async def test_after_a_large_transaction_the_next_is_committed_while_the_event_l
             await trio.testing.wait_all_tasks_blocked()
             assert applier.applied == 1
         gate.set()
-        await applier.wait_applied(2)
+        await applier.wait_until_index_applied(2)

@@ -172,6 +172,6 @@ def test_the_hash_of_a_removed_member_neither_stops_the_last_voter_nor_is_report
     leader = leader_of(2, {2: B, 1: A})
     if decided_before:
         assert leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S) is not None
-    leader.set_slots([1])
+    leader.set_majority_slots([1])
     leader.resolve_checksum_mismatch(DISPUTE_TIMEOUT_S)
     assert (leader.find_own_row_difference(), leader.describe_differing_members()) == (None, {})

@@ -128,10 +128,10 @@ async def test_each_slice_of_a_cold_database_is_prefetched_once_also_in_an_open_
     async with trio.open_nursery() as nursery:
         nursery.start_soon(applier.run)
         for index in entries:
-            applier.apply_without_delay(index)
+            applier.apply_entries_without_delay(index)
             applier.advance_commit_index(index)
             await until(lambda: len(executed) == applier.commit - 1)
-        await applier.wait_applied(3)
+        await applier.wait_until_index_applied(3)
         nursery.cancel_scope.cancel()
     assert sorted(fetched) == [versions_prefix(1, 1, key) for key in (b"2-a", b"2-b", b"3-a", b"3-b")]
 

@@ -21,7 +21,7 @@ from metaraft.rows.lmdb import LmdbRows
 from metaraft.rows.ordered_rows import PrefetchingReader
 from metaraft.rows.schema import APPLIED_KEY, Kind
 from metaraft.storage.applier import DiskFailed
-from metaraft.storage.inspect import read_applied
+from metaraft.storage.inspect import read_applied_index_row
 from metaraft.storage.scrub import BOOKMARK_FILE, PAUSE_FACTOR, ScrubChecksum, scrub_forever
 from tests.metaraft.corruption import alter_row, writing
 from tests.metaraft.databases import new_store, open_store, run
@@ -42,17 +42,17 @@ def test_the_sum_is_that_of_the_current_rows_whenever_each_was_read(
     for step in [*steps, False, True, False]:
         if step is True:
             if snapshot is None:
-                tally.begin_piece()
+                tally.begin_row_range()
                 snapshot = dict(rows)
         elif step is False:
             if snapshot is not None:
                 place = max(tally.position, bytes([random.choice(b"abcdefgh")]))
                 read = [value for key, value in snapshot.items() if tally.position <= key < place]
-                tally.end_piece(place, len(read), sum(read))
+                tally.end_row_range(place, len(read), sum(read))
                 snapshot = None
         else:
             key, value = step
-            tally.record_changes([(key, value - rows.get(key, 0))])
+            tally.record_row_changes([(key, value - rows.get(key, 0))])
             rows[key] = value
         if snapshot is None:
             assert tally.set_hash == sum(value for key, value in rows.items() if key < tally.position) % (1 << 128)
@@ -199,7 +199,7 @@ def test_a_bookmark_holds_only_for_its_file_and_rows_and_for_some_days(tmp_path,
         monkeypatch.setattr("metaraft.storage.scrub.PAUSED_S_MAX", -1.0)
     else:
         with writing(directory) as txn:
-            applied = read_applied(rows := LmdbRows(txn, 0))
+            applied = read_applied_index_row(rows := LmdbRows(txn, 0))
             rows.put_local(APPLIED_KEY, msgspec.msgpack.encode(msgspec.structs.replace(applied, set_hash=bytes(16))))
     store = open_store(directory)
     assert (store.scrub.rows, store.scrub.is_continued) == (0, False)

@@ -90,7 +90,7 @@ def owner_of_new_object(ownership: Ownership, bucket_owner: str, writer: str, ac
     return bucket_owner if ownership == "BucketOwnerEnforced" or given_away else writer
 
 
-def accepts_acl(ownership: Ownership, bucket_owner: str, acl: Acl) -> bool:
+def ownership_allows_acl(ownership: Ownership, bucket_owner: str, acl: Acl) -> bool:
     """Return whether a request may set this ACL.
 
     With BucketOwnerEnforced, an ACL may only give the bucket's owner full control; other ACLs are refused with

@@ -195,13 +195,13 @@ class _ActionMatcher:
         self._names = [(name, text.index(f"{name.lower()}\n") + len(name)) for name in names]
 
         # Many patterns match the same set of names.
-        self._cached_names_ending_at = lru_cache(maxsize=1024)(self._names_ending_at)
+        self._cached_names_ending_at = lru_cache(maxsize=1024)(self._names_ending_at_positions)
 
-    def _names_ending_at(self, positions: int) -> frozenset[str]:
+    def _names_ending_at_positions(self, positions: int) -> frozenset[str]:
         bits = f"{positions:0{self._ends.bit_length()}b}"
         return frozenset([name for name, end in self._names if bits[-1 - end] == "1"])
 
-    def matching(self, pattern: str) -> frozenset[str]:
+    def actions_matching_pattern(self, pattern: str) -> frozenset[str]:
         """Return the action names that match a lower-case pattern."""
         reached = self._starts
         for each in pattern:
@@ -247,13 +247,13 @@ def expand_action_pattern(pattern: str) -> frozenset[str]:
             f"{format_json_value(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *"
         )
     return (
-        _matcher_for_service(service).matching(lower)
+        _matcher_for_service(service).actions_matching_pattern(lower)
         if service in ("s3", "iam", "kms", "sts", "trilith")
         else frozenset()
     )
 
 
-def cluster_actions_in(patterns: Iterable[str]) -> frozenset[str]:
+def cluster_actions_in_patterns(patterns: Iterable[str]) -> frozenset[str]:
     """Return the `CLUSTER_ACTIONS` that these `Action` patterns match explicitly, that is, by any pattern other than
     `*`."""
     return CLUSTER_ACTIONS & frozenset[str]().union(

@@ -150,7 +150,7 @@ _CLAIM = re.compile(rf"(?!(?:aws|s3|iam|sts):[a-z])[a-z0-9.:-]+(?:/[!-~]*)?:(?:{
 `keycloak:8443/realms/staff/:sub`."""
 
 
-def is_known_key(name: str, level: int) -> bool:
+def is_known_condition_key(name: str, level: int) -> bool:
     """Return whether a name is an S3, IAM, STS or global condition key that the releases of this feature level
     accept."""
     name = name.lower()
@@ -170,7 +170,7 @@ def spelling_hint(name: str) -> str:
     return f"; did you mean {names[near[0]]}{'/...' if slash else ''}?"
 
 
-def generic_key_name(key: str) -> str:
+def generic_condition_key_name(key: str) -> str:
     """Return the name under which `SUPPLIED_KEYS` would list a lower-case condition key: the key without its tag name
     or encryption context name."""
     if key.startswith(ENCRYPTION_CONTEXT):
@@ -179,31 +179,33 @@ def generic_key_name(key: str) -> str:
     return name + slash
 
 
-def depends_on_client(key: str) -> bool:
+def condition_key_depends_on_client(key: str) -> bool:
     """Return whether a lower-case condition key may differ between anonymous requests for the same URL."""
-    family = generic_key_name(key)
+    family = generic_condition_key_name(key)
     return family in SUPPLIED_KEYS and family not in _CLIENT_INDEPENDENT_KEYS
 
 
 def key_applies_to_action(action: str, key: str) -> bool:
     """Return whether requests for an action may have a lower-case condition key. A key that is not in `SUPPLIED_KEYS`
     applies to all actions."""
-    family = generic_key_name(key)
-    return family not in SUPPLIED_KEYS or action in actions_with_key(family)
+    family = generic_condition_key_name(key)
+    return family not in SUPPLIED_KEYS or action in actions_with_condition_key(family)
 
 
 @cache
-def actions_with_key(key: str) -> frozenset[str]:
+def actions_with_condition_key(key: str) -> frozenset[str]:
     """Return the actions whose requests may have this condition key, which must be in `SUPPLIED_KEYS`."""
     return frozenset[str]().union(*map(expand_action_pattern, SUPPLIED_KEYS[key]))
 
 
-def provider_name(issuer: str) -> str:
+def oidc_provider_name(issuer: str) -> str:
     """Return an issuer's URL without the scheme, which is how ARNs and condition keys refer to the issuer."""
     return issuer.partition("://")[2]
 
 
-def tag_keys(prefix: str, tags: Mapping[str, str], separator: str = "/") -> dict[str, str | tuple[str, ...]]:
+def prefixed_tag_condition_keys(
+    prefix: str, tags: Mapping[str, str], separator: str = "/"
+) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys `PREFIX/KEY` for a set of tags. `prefix` must be in lower case.
 
     Tags whose keys differ only in case become one condition key with several values, so that no tag can hide another
@@ -215,17 +217,19 @@ def tag_keys(prefix: str, tags: Mapping[str, str], separator: str = "/") -> dict
     return {key: found[0] if len(found) == 1 else tuple(found) for key, found in values.items()}
 
 
-def request_tag_keys(added: Mapping[str, str], removed: tuple[str, ...] = ()) -> dict[str, str | tuple[str, ...]]:
+def request_tag_condition_keys(
+    added: Mapping[str, str], removed: tuple[str, ...] = ()
+) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys of a request that adds or removes tags on any resource other than an object."""
     keys = (*added, *removed)
-    return {**tag_keys("aws:requesttag", added), "aws:tagkeys": keys} if keys else {}
+    return {**prefixed_tag_condition_keys("aws:requesttag", added), "aws:tagkeys": keys} if keys else {}
 
 
-def entity_tag_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+def entity_tag_condition_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys for the tags of a user, role or other IAM entity."""
-    return tag_keys("aws:resourcetag", tags) | tag_keys("iam:resourcetag", tags)
+    return prefixed_tag_condition_keys("aws:resourcetag", tags) | prefixed_tag_condition_keys("iam:resourcetag", tags)
 
 
-def claim_keys(provider: str, claims: Iterable[Claim]) -> dict[str, str | tuple[str, ...]]:
+def claim_condition_keys(provider: str, claims: Iterable[Claim]) -> dict[str, str | tuple[str, ...]]:
     """Return the condition keys for the claims of a web identity."""
     return {f"{provider}:{name}".lower(): value for name, value in claims}

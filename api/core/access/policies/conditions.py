@@ -117,7 +117,7 @@ class Condition:
 # ---- tests of single values
 
 
-def _string_operator(*, wildcards: bool = False, any_case: bool = False) -> CompileValues:
+def _string_operator_compiler(*, wildcards: bool = False, any_case: bool = False) -> CompileValues:
     def compile_values(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
         parsed = [tokenize_pattern(value, wildcards=wildcards, variables=variables) for value in values]
         if not any_case:
@@ -145,14 +145,14 @@ def _lowercase_token(token: Token) -> Token:
             return token
 
 
-def _compile_arns(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
+def _compile_arn_values(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
     patterns = ArnPatterns(
         [[tokenize_pattern(part, variables=variables) for part in split_arn(value)] for value in values]
     )
     return patterns.matches, patterns.variables
 
 
-def _typed_operator[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> CompileValues:
+def _typed_operator_compiler[T](read: Callable[[str], T], what: str, compare: Callable[[T, T], bool]) -> CompileValues:
     """Return the compiler for an operator that parses both sides before comparing them. `read` parses a value, or
     raises ValueError."""
     read = lru_cache(maxsize=1024)(read)  # all statements of a policy parse the same request values
@@ -229,7 +229,7 @@ def _is_in_network(found: _Network, wanted: _Network) -> bool:
     return found.version == wanted.version and found.address & wanted.mask == wanted.address
 
 
-def _compile_binary(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
+def _compile_binary_values(values: list[str], variables: bool) -> tuple[ValueTest, frozenset[Variable]]:
     del variables
     wanted = set()
     for value in values:
@@ -251,32 +251,34 @@ def _comparison_operators(
         "GreaterThan": gt,
         "GreaterThanEquals": ge,
     }
-    found = {prefix + name: (_typed_operator(read, what, function), False) for name, function in compare.items()}
-    return found | {f"{prefix}NotEquals": (_typed_operator(read, what, eq), True)}
+    found = {
+        prefix + name: (_typed_operator_compiler(read, what, function), False) for name, function in compare.items()
+    }
+    return found | {f"{prefix}NotEquals": (_typed_operator_compiler(read, what, eq), True)}
 
 
-_ADDRESS = _typed_operator(_parse_network, "an IP address or a range such as 203.0.113.0/24", _is_in_network)
-_BOOLEAN = _typed_operator(_parse_boolean, "true or false", eq)
+_ADDRESS = _typed_operator_compiler(_parse_network, "an IP address or a range such as 203.0.113.0/24", _is_in_network)
+_BOOLEAN = _typed_operator_compiler(_parse_boolean, "true or false", eq)
 
 _OPERATORS: dict[str, tuple[CompileValues, bool]] = {
-    "StringEquals": (_string_operator(), False),
-    "StringNotEquals": (_string_operator(), True),
-    "StringEqualsIgnoreCase": (_string_operator(any_case=True), False),
-    "StringNotEqualsIgnoreCase": (_string_operator(any_case=True), True),
-    "StringLike": (_string_operator(wildcards=True), False),
-    "StringNotLike": (_string_operator(wildcards=True), True),
+    "StringEquals": (_string_operator_compiler(), False),
+    "StringNotEquals": (_string_operator_compiler(), True),
+    "StringEqualsIgnoreCase": (_string_operator_compiler(any_case=True), False),
+    "StringNotEqualsIgnoreCase": (_string_operator_compiler(any_case=True), True),
+    "StringLike": (_string_operator_compiler(wildcards=True), False),
+    "StringNotLike": (_string_operator_compiler(wildcards=True), True),
     **_comparison_operators("Numeric", _parse_number, "a number"),
     **_comparison_operators(
         "Date", _parse_date, "a date such as 2030-01-31T12:00:00Z, or a number of seconds since 1970"
     ),
     "Bool": (_BOOLEAN, False),
-    "BinaryEquals": (_compile_binary, False),
+    "BinaryEquals": (_compile_binary_values, False),
     "IpAddress": (_ADDRESS, False),
     "NotIpAddress": (_ADDRESS, True),
-    "ArnEquals": (_compile_arns, False),
-    "ArnLike": (_compile_arns, False),
-    "ArnNotEquals": (_compile_arns, True),
-    "ArnNotLike": (_compile_arns, True),
+    "ArnEquals": (_compile_arn_values, False),
+    "ArnLike": (_compile_arn_values, False),
+    "ArnNotEquals": (_compile_arn_values, True),
+    "ArnNotLike": (_compile_arn_values, True),
     "Null": (_BOOLEAN, False),
 }
 """Maps each operator's name to the function that compiles its values, and to whether the operator is negated."""

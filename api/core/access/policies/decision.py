@@ -182,7 +182,7 @@ class Bucket:
         """Whether RestrictPublicBuckets denies other accounts all access, because the bucket's policy is public."""
         return self.block.restrict_buckets and self.policy is not None and is_public(self.policy)
 
-    def needs_object(self, action: str) -> bool:
+    def needs_object_owner_and_acl(self, action: str) -> bool:
         """Return whether the decision about an action depends on the object's owner and ACL, so that `decide` needs the
         `StoredObject`."""
         return self.ownership != "BucketOwnerEnforced" and (action in _OBJECT_OWNER_ACTIONS or action in DELETE_ACTIONS)
@@ -258,8 +258,8 @@ def decide(
     `context` has the request's condition keys in lower case, at least the keys that `Policy.condition_keys` lists.
     `aws:sourceip` may have several addresses: see `Statement.conditions_hold`.
 
-    `bucket` is None if the action does not apply to an existing bucket. `stored` is required if `Bucket.needs_object`
-    is true. `initiator` is the initiator of the upload that the request specifies.
+    `bucket` is None if the action does not apply to an existing bucket. `stored` is required if
+    `Bucket.needs_object_owner_and_acl` is true. `initiator` is the initiator of the upload that the request specifies.
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context}
@@ -272,9 +272,9 @@ def decide(
             return _decide_by_identity(caller, action, arn, facts)
         return _implicit_denial("the account of the resource")
 
-    if denied := _denied_by_bucket(caller, action, arn, facts, bucket):
+    if denied := _denied_by_bucket_rules(caller, action, arn, facts, bucket):
         return denied
-    if initiator and action in UPLOAD_INITIATOR_ACTIONS and _is_initiator(caller, initiator):
+    if initiator and action in UPLOAD_INITIATOR_ACTIONS and _is_upload_initiator(caller, initiator):
         return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or Decision(
             True, "owner", "the initiator of the upload"
         )
@@ -306,7 +306,7 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
     facts = {**context, **caller.context, "aws:resourceaccount": role.account_id}
     if denied := _denied_by_caller_policies(caller, action, role.arn, facts):
         return denied
-    if statement := role.trust_policy.find_deny(action, role.arn, facts, caller.principal_names):
+    if statement := role.trust_policy.find_deny_statement(action, role.arn, facts, caller.principal_names):
         return _statement_decision(statement, "the trust policy")
     granted = _allowed_by_resource_policy(caller, action, role.arn, facts, role.trust_policy, "the trust policy")
     if granted is None or caller.kind == "anonymous":
@@ -314,7 +314,7 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
     return _combine_with_caller_policies(caller, granted, action, role.arn, facts, own=caller.account == role.account)
 
 
-def decide_for_caller(caller: Caller, action: str, arn: str, context: Context) -> Decision:
+def decide_by_caller_policies(caller: Caller, action: str, arn: str, context: Context) -> Decision:
     """Decide whether the caller's own policies allow an action, assuming that the resource is open to the caller's
     account."""
     facts = {**context, **caller.context}
@@ -342,7 +342,7 @@ def _combine_with_caller_policies(
     return mine if own or not mine.allowed else decision
 
 
-def _is_initiator(caller: Caller, initiator: str) -> bool:
+def _is_upload_initiator(caller: Caller, initiator: str) -> bool:
     if caller.kind == "root":
         return initiator.partition(" ")[0] == caller.account_id
     return initiator == caller.initiator_id
@@ -350,16 +350,16 @@ def _is_initiator(caller: Caller, initiator: str) -> bool:
 
 def _denied_by_caller_policies(caller: Caller, action: str, arn: str, facts: Context) -> Decision | None:
     for attached in caller.policies:
-        if statement := attached.policy.find_deny(action, arn, facts):
+        if statement := attached.policy.find_deny_statement(action, arn, facts):
             return _statement_decision(statement, attached.name)
     return None
 
 
-def _denied_by_bucket(caller: Caller, action: str, arn: str, facts: Context, bucket: Bucket) -> Decision | None:
+def _denied_by_bucket_rules(caller: Caller, action: str, arn: str, facts: Context, bucket: Bucket) -> Decision | None:
     at_home = caller.superuser or caller.account == bucket.owner
     if bucket.policy is None or (at_home and caller.kind == "root" and action in _POLICY_ACTIONS):
         return None
-    if statement := bucket.policy.find_deny(action, arn, facts, caller.principal_names):
+    if statement := bucket.policy.find_deny_statement(action, arn, facts, caller.principal_names):
         return _statement_decision(statement, "the bucket policy")
     return _implicit_denial("the public access block") if bucket.is_restricted_to_owner and not at_home else None
 
@@ -371,7 +371,7 @@ def _decide_by_identity(caller: Caller, action: str, arn: str, facts: Context) -
         found = Decision(True, "owner", "the superuser" if caller.superuser else "the root of its account")
         return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or found
     for attached in caller.identity_policies:
-        if statement := attached.policy.find_allow(action, arn, facts):
+        if statement := attached.policy.find_allow_statement(action, arn, facts):
             return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or _statement_decision(
                 statement, attached.name
             )
@@ -383,7 +383,7 @@ def _denied_by_limiting_policies(
 ) -> Decision | None:
     """Return a denial from the first limiting policy that does not allow the request, or None if all allow it."""
     for attached in limits:
-        if attached.policy.find_allow(action, arn, facts) is None:
+        if attached.policy.find_allow_statement(action, arn, facts) is None:
             return _implicit_denial(attached.name)
     return None
 

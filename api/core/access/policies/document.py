@@ -24,7 +24,12 @@ from api.core.access.policies.json_text import (
     require_string,
 )
 from api.core.access.policies.patterns import Context
-from api.core.access.policies.principals import EVERYBODY, PrincipalNames, arn_with_unique_id, is_reusable_name
+from api.core.access.policies.principals import (
+    EVERYBODY,
+    PrincipalNames,
+    arn_with_unique_id,
+    is_reusable_principal_name,
+)
 from api.core.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import DIALECT
@@ -53,14 +58,14 @@ class Policy:
         """Return the statements that allow an action, regardless of their principals and resources."""
         return self._allowing[action]
 
-    def find_allow(self, action: str, arn: str, context: Context) -> Statement | None:
+    def find_allow_statement(self, action: str, arn: str, context: Context) -> Statement | None:
         """Return the first statement of an identity policy that allows a request, or None."""
         for statement in self._allowing[action]:
             if statement.applies(arn, context):
                 return statement
         return None
 
-    def find_deny(
+    def find_deny_statement(
         self, action: str, arn: str, context: Context, names: PrincipalNames | None = None
     ) -> Statement | None:
         """Return the first statement that denies a request, or None. For a policy with principals, pass the caller's
@@ -89,19 +94,21 @@ class Policy:
         return frozenset[str]().union(*(statement.principals for statement in self.statements)) - {EVERYBODY}
 
     @property
-    def reusable_names(self) -> list[str]:
+    def user_and_role_names(self) -> list[str]:
         """The sorted names of the users and roles in the policy, for each of which `bind` needs a unique id. Stored
         policies rely on this order."""
-        return sorted(filter(is_reusable_name, self.principals))
+        return sorted(filter(is_reusable_principal_name, self.principals))
 
     def bind(self, incarnations: tuple[str, ...]) -> "Policy":
-        """Return the policy bound to specific users and roles, given one unique id for each of the `reusable_names`.
+        """Return the policy bound to specific users and roles, given one unique id for each of the
+        `user_and_role_names`.
 
         Grants, and exceptions from a Deny, then do not apply to a later user or role with the same name. Restrictions
         still apply to everybody who has the name.
         """
         bound = {
-            name: arn_with_unique_id(name, each) for name, each in zip(self.reusable_names, incarnations, strict=True)
+            name: arn_with_unique_id(name, each)
+            for name, each in zip(self.user_and_role_names, incarnations, strict=True)
         }
         statements = tuple(
             replace(statement, principals=frozenset(bound.get(name, name) for name in statement.principals))
@@ -166,7 +173,10 @@ def _compile_minio_policy(text: str, policy: JsonObject, values: Sequence[object
             f"{DIALECT}: this element is only allowed in identity and bucket policies, and its value must be MinIO"
         )
     if reader.kind == "bucket":
-        found = [minio_buckets.statement_for_s3(require_object(one, "the statement"), reader.bucket) for one in values]
+        found = [
+            minio_buckets.adapt_minio_statement_to_s3(require_object(one, "the statement"), reader.bucket)
+            for one in values
+        ]
         numbered = [*enumerate(found, 1)]
     else:
         numbered = minio.translate_to_iam(policy)

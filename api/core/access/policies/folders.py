@@ -11,7 +11,9 @@ _IMPOSSIBLE_SUFFIX = "\0" * KEY_BYTES_MAX
 suffix."""
 
 
-def decide_for_prefix(caller: Caller, action: str, arn_prefix: str, context: Context, bucket: Bucket) -> Decision:
+def decide_access_to_key_prefix(
+    caller: Caller, action: str, arn_prefix: str, context: Context, bucket: Bucket
+) -> Decision:
     """Decide whether an action is allowed on all objects whose ARN begins with `arn_prefix`. If that is uncertain, the
     action is denied."""
     decision = decide(caller, action, arn_prefix + _IMPOSSIBLE_SUFFIX, context, bucket)

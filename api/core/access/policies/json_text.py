@@ -29,14 +29,14 @@ def decode_policy_text(data: bytes) -> str:
     Raises PolicyFault if the text is too large or cannot be decoded.
     """
     if len(data) > 4 * TEXT_BYTES_MAX:
-        raise _too_large_error(len(data))
+        raise _policy_too_large_error(len(data))
     encoding = json.detect_encoding(data)
     try:
         text = data.decode(encoding).removeprefix("\ufeff").strip()
     except UnicodeDecodeError as error:
         raise PolicyFault(f"the policy is not valid {encoding} at byte {error.start}; save it in UTF-8") from None
     if (size := len(text.encode())) > TEXT_BYTES_MAX:
-        raise _too_large_error(size)
+        raise _policy_too_large_error(size)
     return text
 
 
@@ -46,10 +46,10 @@ def parse_policy_json(text: str) -> object:
     try:
         return json.loads(
             text,
-            object_pairs_hook=_build_object,
+            object_pairs_hook=_build_json_object,
             parse_int=JsonNumber,
             parse_float=JsonNumber,
-            parse_constant=_refuse_constant,
+            parse_constant=_refuse_non_json_constant,
         )
     except json.JSONDecodeError as error:
         raise PolicyFault(f"not JSON: line {error.lineno}, column {error.colno}: {error.msg}") from None
@@ -102,7 +102,7 @@ def require_string(value: object, what: str, *, scalars: bool = False) -> str:
     return str(value)
 
 
-def _build_object(pairs: list[tuple[str, object]]) -> JsonObject:
+def _build_json_object(pairs: list[tuple[str, object]]) -> JsonObject:
     found = JsonObject(pairs)
     if len(found) < len(pairs):
         keys = [key for key, _ in pairs]
@@ -110,9 +110,9 @@ def _build_object(pairs: list[tuple[str, object]]) -> JsonObject:
     return found
 
 
-def _refuse_constant(name: str) -> NoReturn:
+def _refuse_non_json_constant(name: str) -> NoReturn:
     raise PolicyFault(f"not JSON: {format_json_value(name)} is not a JSON value")
 
 
-def _too_large_error(size: int) -> PolicyFault:
+def _policy_too_large_error(size: int) -> PolicyFault:
     return PolicyFault(f"the policy has {size} bytes; at most {TEXT_BYTES_MAX} are allowed")

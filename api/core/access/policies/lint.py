@@ -14,8 +14,8 @@ from api.core.access.policies.condition_keys import (
     MINIO_ONLY_KEYS,
     SESSION_CLAIMS,
     SUPPLIED_KEYS,
-    actions_with_key,
-    generic_key_name,
+    actions_with_condition_key,
+    generic_condition_key_name,
     spelling_hint,
 )
 from api.core.access.policies.document import Policy, statement_label
@@ -108,8 +108,8 @@ def _condition_key_warnings(statement: Statement, kind: Kind, providers: Collect
 def _why_key_is_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
     """Return the reason why no request that a statement covers can have this condition key, or None if some request
     can."""
-    if (family := generic_key_name(key)) in SUPPLIED_KEYS:
-        is_idle = statement.actions.isdisjoint(actions_with_key(family))
+    if (family := generic_condition_key_name(key)) in SUPPLIED_KEYS:
+        is_idle = statement.actions.isdisjoint(actions_with_condition_key(family))
         return "no request for these actions has this key" if is_idle else None
     if key in MINIO_ONLY_KEYS:
         return None

@@ -18,7 +18,7 @@ _FOLDERS_MAX = 16
 folder. Each folder costs one authorization decision."""
 
 
-def decide_listing(
+def decide_if_caller_may_list_key(
     caller: Caller, action: str, arn: str, context: Context, bucket: Bucket | None, key: str
 ) -> Decision:
     """Decide whether the caller may request some listing that shows a key. The listing parameters in `context` are
@@ -38,10 +38,10 @@ def decide_listing(
     second = listing(key, "/")
     if second.by != "nothing":
         return second
-    return next((found for found in (listing(*each) for each in _parent_listings(key)) if found.allowed), first)
+    return next((found for found in (listing(*each) for each in _parent_folder_listings(key)) if found.allowed), first)
 
 
-def _parent_listings(key: str) -> Iterator[tuple[str, str]]:
+def _parent_folder_listings(key: str) -> Iterator[tuple[str, str]]:
     """Yield the prefix and delimiter of each listing of a parent folder that would show a key."""
     yield key[: key.rfind("/") + 1], "/"
     for folder in accumulate((f"{name}/" for name in key.split("/", _FOLDERS_MAX)[:-1]), initial=""):

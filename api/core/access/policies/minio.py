@@ -18,7 +18,7 @@ from api.core.access.policies.condition_keys import (
     MINIO_ACTION_KEY,
     MINIO_KMS_NAME_KEY,
     MINIO_ONLY_KEYS,
-    is_known_key,
+    is_known_condition_key,
     spelling_hint,
 )
 from api.core.access.policies.conditions import Condition
@@ -65,7 +65,7 @@ def validate_minio_policy(text: bytes) -> str:
     MinIO clients do not display warnings, so a mistyped action is an error. Raises Refused (MalformedPolicy).
     """
     try:
-        stored = mark_as_minio(decode_json(text, dict[str, Any]))
+        stored = mark_as_minio_policy(decode_json(text, dict[str, Any]))
     except ValueError as error:
         raise Refused("MalformedPolicy", f"the policy is not valid: {error}") from None
     for action in unknown_actions(stored):
@@ -78,7 +78,7 @@ def validate_minio_policy(text: bytes) -> str:
     return stored
 
 
-def mark_as_minio(document: Mapping[str, Any]) -> str:
+def mark_as_minio_policy(document: Mapping[str, Any]) -> str:
     """Normalize a MinIO policy, add the `Dialect` element, and return the document to store. Raises Refused
     (MalformedPolicy)."""
     try:
@@ -91,7 +91,7 @@ def mark_as_minio(document: Mapping[str, Any]) -> str:
     return msgspec.json.encode(policy).decode()
 
 
-def strip_dialect(stored: str) -> str:
+def strip_dialect_element(stored: str) -> str:
     """Return a stored policy without its `Dialect` element, as MinIO clients expect to read it."""
     policy = json.loads(stored)
     return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
@@ -113,9 +113,9 @@ def unknown_actions(stored: str) -> Iterator[str]:
                 yield action
 
 
-def is_administrator(document: Mapping[str, Any]) -> bool:
+def is_administrator_policy(document: Mapping[str, Any]) -> bool:
     """Return whether a policy allows everything in MinIO, as the built-in `consoleAdmin` does."""
-    if has_deny(document):
+    if has_deny_statement(document):
         return False
     general = [
         one for one in as_list(document.get("Statement")) if not one.get("Condition") and _covers_all_resources(one)
@@ -124,7 +124,7 @@ def is_administrator(document: Mapping[str, Any]) -> bool:
     return "*" in actions or ("admin:*" in actions and "s3:*" in actions)
 
 
-def has_deny(document: Mapping[str, Any]) -> bool:
+def has_deny_statement(document: Mapping[str, Any]) -> bool:
     """Return whether the policy has a Deny statement. A user who loses such a policy may gain permissions."""
     return any(not isinstance(one, dict) or one.get("Effect") != "Allow" for one in as_list(document.get("Statement")))
 
@@ -180,7 +180,7 @@ def translate_to_iam(policy: JsonObject) -> list[tuple[int, Json]]:
                 found.append((number, {"Effect": given["Effect"], **part} | ({"Condition": both} if both else {})))
         except PolicyFault as fault:
             raise PolicyFault(f"statement {number}: {fault}") from None
-    if is_administrator(policy):
+    if is_administrator_policy(policy):
         return [(1, {"Effect": "Allow", **_EVERYTHING})]
     return found or [(1, _NO_OP_STATEMENT)]
 
@@ -211,10 +211,12 @@ def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
     if actions and element == "Action" and all(one.startswith("sts:") for one in actions):
         yield {"Action": actions} | (_translate_resources(given) or {"Resource": ["*"]})
     elif actions or element == "NotAction":
-        yield from _add_resources(given, {element: actions + added or [_NO_OP_STATEMENT["Action"]]}, covered)
+        yield from _add_resources_to_statement(
+            given, {element: actions + added or [_NO_OP_STATEMENT["Action"]]}, covered
+        )
     of_acls = {one for action, more in IMPLIED_OBJECT_ACTIONS.items() if action in covered for one in more}
     if of_acls and (element == "Action" or given["Effect"] == "Deny"):
-        objects, written_on = _objects_of_buckets(given), _translate_resources(given).get("Resource", ())
+        objects, written_on = _resources_for_bucket_objects(given), _translate_resources(given).get("Resource", ())
         is_implied = of_acls <= covered and "Resource" in objects and {*objects["Resource"]} <= {*written_on}
         if objects and not is_implied:
             yield {"Action": sorted(of_acls)} | objects
@@ -223,12 +225,12 @@ def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
         # In MinIO, this Allow has no effect without s3:DeleteBucket.
         is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"
         if (name in own) == (element == "Action") and action not in covered and not is_idle:
-            yield from _add_resources(
+            yield from _add_resources_to_statement(
                 given, {"Action": action, "Condition": {"StringEquals": {MINIO_ACTION_KEY: name}}}, {action}
             )
 
 
-def _add_resources(given: JsonObject, part: Json, actions: set[str]) -> Iterator[Json]:
+def _add_resources_to_statement(given: JsonObject, part: Json, actions: set[str]) -> Iterator[Json]:
     """Yield a partial statement, completed with the resources of the MinIO statement `given`. `actions` are all actions
     that the part covers."""
     if len(found := _translate_resources(given)) != 1:
@@ -246,7 +248,7 @@ def _add_resources(given: JsonObject, part: Json, actions: set[str]) -> Iterator
             yield rest | {"Action": some, element: patterns}
 
 
-def _objects_of_buckets(given: JsonObject) -> dict[str, list[str]]:
+def _resources_for_bucket_objects(given: JsonObject) -> dict[str, list[str]]:
     """Return the Resource or NotResource element for all objects in the buckets that a statement covers. It is empty if
     the statement covers no bucket."""
     [(element, resources)] = _translate_resources(given).items()
@@ -323,7 +325,9 @@ def _translate_conditions(given: object) -> dict[str, Json]:
             raise PolicyFault(f"Condition: {operator} has no condition key")
         for written, wanted in require_object(keys, f"Condition: {operator}").items():
             if not (
-                is_known_key(written, 3) or is_known_key(f"{written}/tag", 3) or written.lower() in MINIO_ONLY_KEYS
+                is_known_condition_key(written, 3)
+                or is_known_condition_key(f"{written}/tag", 3)
+                or written.lower() in MINIO_ONLY_KEYS
             ):
                 raise PolicyFault(
                     f"Condition: {format_json_value(written)} is not a condition key{spelling_hint(written)}"

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from api.core.access.policies.minio import Json, as_list, mark_as_minio
+from api.core.access.policies.minio import Json, as_list, mark_as_minio_policy
 from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS, PARTIAL_ACTIONS
 from cluster.text import decode_json
 
@@ -16,22 +16,22 @@ _PLACEHOLDER_ACTIONS = ("s3:PauseReplication", "s3:InitiateReplication")
 action."""
 
 
-def policy_for_s3(document: bytes, bucket: str) -> bytes | None:
+def adapt_minio_policy_to_s3(document: bytes, bucket: str) -> bytes | None:
     """Return the document to store for a MinIO bucket policy, or None if it has no statements. A document that S3 would
     accept is returned unchanged."""
     if (policy := maybe_decode_policy(document)) is None:
         return document  # the policy parser will report what is wrong
     if not policy["Statement"]:
         return None
-    is_same = "ID" not in policy and all(statement_for_s3(one, bucket) == one for one in policy["Statement"])
-    return document if is_same else mark_as_minio(policy).encode()
+    is_same = "ID" not in policy and all(adapt_minio_statement_to_s3(one, bucket) == one for one in policy["Statement"])
+    return document if is_same else mark_as_minio_policy(policy).encode()
 
 
-def statement_for_s3(given: Json, bucket: str) -> Json:
+def adapt_minio_statement_to_s3(given: Json, bucket: str) -> Json:
     """Return a statement without the parts that MinIO accepts and S3 refuses. The result allows no more than the
     original."""
     statement, actions, resources = dict(given), as_list(given.get("Action")), as_list(given.get("Resource"))
-    if (own := [one for resource in resources for one in _restrict_to_bucket(resource, bucket)]) != resources:
+    if (own := [one for resource in resources for one in _restrict_resource_to_bucket(resource, bucket)]) != resources:
         statement["Resource"] = own
     # A Deny of an action in `PARTIAL_ACTIONS` is kept, so that the parser refuses it. Dropping the action would
     # silently lose the Deny.
@@ -44,7 +44,7 @@ def statement_for_s3(given: Json, bucket: str) -> Json:
     return statement
 
 
-def _restrict_to_bucket(resource: object, bucket: str) -> list[object]:
+def _restrict_resource_to_bucket(resource: object, bucket: str) -> list[object]:
     """If the bucket part of a resource is a pattern that matches `bucket`, replace the pattern with the bucket's name.
     Return the resulting resources."""
     name, slash, key = str(resource).removeprefix(_ARN).partition("/")

@@ -17,14 +17,14 @@ from api.core.access.policies.actions import expand_action_pattern
 from api.core.access.policies.condition_keys import MINIO_ONLY_KEYS
 from api.core.access.policies.conditions import Condition
 from api.core.access.policies.faults import PolicyFault
-from api.core.access.policies.minio import Json, as_list, has_deny
+from api.core.access.policies.minio import Json, as_list, has_deny_statement
 from api.core.access.policies.minio_actions import (
     IMPLIED_ACTIONS,
     PARTIAL_ACTIONS,
     VERSION_ACTIONS,
     match_minio_actions,
 )
-from api.core.access.policies.minio_buckets import maybe_decode_policy, policy_for_s3
+from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3, maybe_decode_policy
 
 _INEFFECTIVE_VERSION_ACTIONS = {
     version: current
@@ -57,13 +57,13 @@ _APPLIES_TO_USERS_WARNING = (
 )
 
 
-def drop_ignored_actions(policy: Mapping[str, Any]) -> Json:
+def drop_actions_ignored_by_minio(policy: Mapping[str, Any]) -> Json:
     """Return an identity policy without the actions that have no effect in MinIO."""
     statements = [_without_ignored_actions(one) if isinstance(one, dict) else one for one in _statements(policy)]
     return {**policy, "Statement": statements} if statements != _statements(policy) else {**policy}
 
 
-def describe_differences(policy: Mapping[str, Any]) -> Iterator[str]:
+def describe_differences_from_minio(policy: Mapping[str, Any]) -> Iterator[str]:
     """Yield a description of each way in which the imported policy differs from the original, or can allow other
     requests than in MinIO."""
     equal_keys = _CALLER_INDEPENDENT_KEYS | _ANONYMOUS_KEY_VALUES.keys() - {"aws:principaltype"}
@@ -84,16 +84,16 @@ def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]
     if (policy := maybe_decode_policy(document)) is None:
         return document, []  # the policy parser will report what is wrong
     try:
-        found = [_as_seen_by_anonymous(one) for one in policy["Statement"]]
+        found = [_statement_for_anonymous_requests(one) for one in policy["Statement"]]
         statements = [_align_actions_with_minio(one) for one in found if one]
         lines = [line for one in found if one for line in _statement_differences(one, _CALLER_INDEPENDENT_KEYS)]
-        allowed = _expand_patterns(
+        allowed = _expand_action_patterns(
             [str(each) for one in statements if one.get("Effect") == "Allow" for each in as_list(one.get("Action"))]
         )
         if any(current in allowed and version not in allowed for current, version in VERSION_ACTIONS.items()):
             lines.append("it makes only current versions public")
-        if has_deny({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
-            statements = [*map(_restrict_to_anonymous, statements)]
+        if has_deny_statement({"Statement": statements}) or any(map(_depends_on_caller, policy["Statement"])):
+            statements = [*map(_restrict_to_anonymous_requests, statements)]
         elif statements:
             lines.append(_APPLIES_TO_USERS_WARNING)
     except (PolicyFault, msgspec.ValidationError):
@@ -102,14 +102,14 @@ def import_bucket_policy(document: bytes, bucket: str) -> tuple[bytes, list[str]
         lines.append(f"statement {', '.join(idle)} is left out, because it matches no anonymous request")
     if statements != policy["Statement"]:
         document = msgspec.json.encode(policy | {"Version": "2012-10-17", "Statement": statements})
-    return policy_for_s3(document, bucket) or b"", [*dict.fromkeys(lines)]
+    return adapt_minio_policy_to_s3(document, bucket) or b"", [*dict.fromkeys(lines)]
 
 
 def _statements(policy: Mapping[str, Any]) -> list[Any]:
     return as_list(policy.get("Statement"))
 
 
-def _expand_patterns(patterns: list[str]) -> set[str]:
+def _expand_action_patterns(patterns: list[str]) -> set[str]:
     return set[str]().union(*map(expand_action_pattern, patterns))
 
 
@@ -119,17 +119,17 @@ def _more_permissive_action_element(statement: Json) -> str:
     return "Action" if statement.get("Effect") == "Allow" else "NotAction"
 
 
-def _ignored_actions(statement: Json) -> list[str]:
+def _actions_ignored_by_minio(statement: Json) -> list[str]:
     """Return the actions of a statement that would allow requests on versions in Trilith, but have no effect in
     MinIO."""
     written = [*map(str, as_list(statement.get(_more_permissive_action_element(statement))))]
-    matched = _expand_patterns(written)
+    matched = _expand_action_patterns(written)
     idle = {version for version, current in _INEFFECTIVE_VERSION_ACTIONS.items() if current not in matched}
     return [one for one in written if idle & expand_action_pattern(one)]
 
 
 def _without_ignored_actions(statement: Json) -> Json:
-    if not (idle := _ignored_actions(statement)):
+    if not (idle := _actions_ignored_by_minio(statement)):
         return statement
     element = _more_permissive_action_element(statement)
     # A statement needs at least one action, so fall back to s3:ReplicateTags, which no request needs.
@@ -150,7 +150,7 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
 
     `equal_keys` are the condition keys whose values are the same in both servers.
     """
-    yield from (f"{action} is left out, because MinIO ignores it" for action in _ignored_actions(statement))
+    yield from (f"{action} is left out, because MinIO ignores it" for action in _actions_ignored_by_minio(statement))
     for operator, key, _ in _iter_conditions(statement):
         if operator == "Null" or key.lower() not in equal_keys:
             yield f"the condition {operator} on {key} can match different requests than in MinIO"
@@ -158,7 +158,7 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
         if re.fullmatch(r"[^/]*[*?][^/]*", resource) and not resource.endswith("*"):
             yield f"the resource {resource} also covers buckets here, which it may not do in MinIO"
     actions = [*map(str, as_list(statement.get("Action")))]
-    matched = _expand_patterns(actions or ["s3:*"])
+    matched = _expand_action_patterns(actions or ["s3:*"])
     if statement.get("Effect") != "Allow":
         if "s3:ListBucket" in matched and "s3:ListBucketVersions" not in matched:
             yield "a Deny of listing also covers the listing of versions"
@@ -178,7 +178,7 @@ def _statement_differences(statement: Json, equal_keys: frozenset[str]) -> Itera
 # ---- bucket policies
 
 
-def _as_seen_by_anonymous(given: Json) -> Json | None:
+def _statement_for_anonymous_requests(given: Json) -> Json | None:
     """Return a statement as it applies to anonymous requests in MinIO, without conditions and variables about the
     caller.
 
@@ -212,7 +212,7 @@ def _align_actions_with_minio(given: Json) -> Json:
     if not (written := [*map(str, as_list(given.get(element)))]):
         return _without_ignored_actions(given)
     written += ["s3:GetObject"] * ("s3:GetObjectVersion" in written and "s3:GetObject" not in written)
-    matched = _expand_patterns(written)
+    matched = _expand_action_patterns(written)
     added = [
         one
         for action, more in IMPLIED_ACTIONS.items()
@@ -228,7 +228,7 @@ def _depends_on_caller(statement: Json) -> bool:
     return has_variable or any(key.lower() not in _CALLER_INDEPENDENT_KEYS for _, key, _ in _iter_conditions(statement))
 
 
-def _restrict_to_anonymous(statement: Json) -> Json:
+def _restrict_to_anonymous_requests(statement: Json) -> Json:
     conditions = statement.get("Condition") or {}
     anonymous = conditions.get("StringEquals", {}) | {"aws:PrincipalType": ["Anonymous"]}
     return statement | {"Condition": conditions | {"StringEquals": anonymous}}

@@ -51,7 +51,7 @@ def tokenize_pattern(text: str, *, wildcards: bool = True, variables: bool = Tru
         special = match.group()
         if not (variables if special.startswith("$") else wildcards):
             continue
-        found += [text[end : match.start()], _parse_special(special, match.group(1))]
+        found += [text[end : match.start()], _parse_wildcard_or_variable(special, match.group(1))]
         end = match.end()
     return _merge_text_tokens((*found, text[end:]))
 
@@ -67,7 +67,7 @@ def _merge_text_tokens(parts: Iterable[Token]) -> tuple[Token, ...]:
     return tuple(joined)
 
 
-def _parse_special(special: str, inner: str | None) -> Token:
+def _parse_wildcard_or_variable(special: str, inner: str | None) -> Token:
     if special in ("*", "?"):
         return Wildcard(special)
     if inner is not None and inner in ("*", "?", "$"):
@@ -81,7 +81,7 @@ def _parse_special(special: str, inner: str | None) -> Token:
     return Variable(key.lower(), default)
 
 
-class _Segment:
+class _PatternSegment:
     """The part of a pattern between two `*`. In `parts`, None represents a `?`."""
 
     __slots__ = ("_characters", "_text", "length")
@@ -100,7 +100,7 @@ class _Segment:
             return text.startswith(self._text, start)
         return start + self.length <= len(text) and all(text[start + at] == wanted for at, wanted in self._characters)
 
-    def find_end(self, text: str, start: int, stop: int) -> int:
+    def find_end_of_first_match(self, text: str, start: int, stop: int) -> int:
         """Return the index after the segment's first occurrence in text[start:stop], or -1 if it does not occur."""
         if self._text is not None:
             at = text.find(self._text, start, stop)
@@ -136,9 +136,9 @@ class Glob:
                 segments.append([])
             else:
                 segments[-1].append(None if isinstance(part, Wildcard) else part)
-        self._first = _Segment(segments[0])
-        self._last = _Segment(segments[-1]) if len(segments) > 1 else None
-        self._middle = tuple(_Segment(segment) for segment in segments[1:-1] if segment)
+        self._first = _PatternSegment(segments[0])
+        self._last = _PatternSegment(segments[-1]) if len(segments) > 1 else None
+        self._middle = tuple(_PatternSegment(segment) for segment in segments[1:-1] if segment)
 
     def matches(self, text: str) -> bool:
         if self._last is None:
@@ -147,7 +147,7 @@ class Glob:
         if at > stop or not self._first.matches_at(text, 0) or not self._last.matches_at(text, stop):
             return False
         for segment in self._middle:
-            at = segment.find_end(text, at, stop)
+            at = segment.find_end_of_first_match(text, at, stop)
             if at < 0:
                 return False
         return True

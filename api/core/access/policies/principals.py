@@ -55,7 +55,7 @@ def parse_principal(kind: str, value: str) -> str:
     return f"{kind}:{value}"
 
 
-def is_reusable_name(name: str) -> bool:
+def is_reusable_principal_name(name: str) -> bool:
     """Return whether a principal's name can later belong to somebody else, which applies to users, roles and role
     sessions."""
     return name.startswith("arn:") and not name.split(":", 5)[5].startswith("federated-user/")
@@ -93,7 +93,7 @@ class PrincipalNames:
             return "self"
         return "account" if listed.isdisjoint(self.parent) else "parent"
 
-    def is_exempted(self, listed: frozenset[str], *, allows: bool) -> bool:
+    def is_exempted_by_not_principal(self, listed: frozenset[str], *, allows: bool) -> bool:
         """Return whether a `NotPrincipal` element exempts the caller from its statement.
 
         An Allow exempts a caller if it lists any of the caller's names. A Deny must list the account, the role of a

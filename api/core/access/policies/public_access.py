@@ -32,8 +32,8 @@ _RESTRICTING_KEYS = frozenset(
         "s3:x-amz-server-side-encryption-aws-kms-key-id",
     }
 )
-"""The condition keys that make a statement non-public if it requires fixed values for them. `_restricts_access` handles
-other keys that have special rules."""
+"""The condition keys that make a statement non-public if it requires fixed values for them. `_restricts_public_access`
+handles other keys that have special rules."""
 
 _OPERATORS = ("StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals", "ArnLike")
 
@@ -49,10 +49,10 @@ def is_public_statement(statement: Statement) -> bool:
     everybody = statement.except_principals or any(
         name == EVERYBODY or name.startswith("Federated:") for name in statement.principals
     )
-    return statement.allows and everybody and not any(map(_restricts_access, statement.conditions))
+    return statement.allows and everybody and not any(map(_restricts_public_access, statement.conditions))
 
 
-def _restricts_access(condition: Condition) -> bool:
+def _restricts_public_access(condition: Condition) -> bool:
     if not condition.requires_listed_value:
         return False
     if condition.key == "aws:sourceip":

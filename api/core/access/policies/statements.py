@@ -16,11 +16,11 @@ from api.core.access.policies.actions import (
     OTHER_SERVICES,
     PAST_ACTIONS,
     READ_SNAPSHOTS,
-    cluster_actions_in,
+    cluster_actions_in_patterns,
     expand_action_pattern,
     expand_action_pattern_strictly,
 )
-from api.core.access.policies.condition_keys import is_known_key, spelling_hint
+from api.core.access.policies.condition_keys import is_known_condition_key, spelling_hint
 from api.core.access.policies.conditions import Condition
 from api.core.access.policies.faults import PolicyFault, PrincipalFault, format_json_value
 from api.core.access.policies.json_text import JsonObject, require_object, require_string, require_strings
@@ -88,7 +88,7 @@ class Statement:
     def covers_principal(self, names: PrincipalNames) -> bool:
         """Return whether the statement's principals include the caller with these names."""
         if self.except_principals:
-            return not names.is_exempted(self.principals, allows=self.allows)
+            return not names.is_exempted_by_not_principal(self.principals, allows=self.allows)
         return not self.principals.isdisjoint(names.all_names)
 
     def may_match_resource(self, arn: str) -> bool:
@@ -166,7 +166,7 @@ class StatementReader:
         matched = frozenset[str]().union(*actions)
         matched = frozenset(ACTIONS) - matched if except_actions else matched
         if allows:
-            matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
+            matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in_patterns(names)
             matched -= PAST_ACTIONS if except_actions else self._withheld_snapshot_actions(names)
         # READ_SNAPSHOTS is not added to a Deny of `s3:*`, because a snapshot read also needs an S3 action, which that
         # Deny already covers.
@@ -179,7 +179,7 @@ class StatementReader:
         negated += [condition.variables for condition in conditions if condition.negated]
         variables = variables.union(*(condition.variables for condition in conditions))
         if self.strict:
-            self._check_keys_known(conditions, variables)
+            self._check_condition_keys_known(conditions, variables)
         return Statement(
             number,
             sid,
@@ -220,7 +220,7 @@ class StatementReader:
                 f"{element}: the element names nobody; write *, or an object such as {{'AWS': '123456789012'}}"
             )
         names = {
-            _call_for_element(element, parse_principal, kind, each)
+            _call_with_element_in_errors(element, parse_principal, kind, each)
             for kind in listed
             for each in require_strings(listed[kind], kind)
         }
@@ -230,14 +230,14 @@ class StatementReader:
         return frozenset(names), excepted
 
     def _read_action(self, name: str) -> frozenset[str]:
-        found = _call_for_element(
+        found = _call_with_element_in_errors(
             "Action", expand_action_pattern_strictly if self.strict else expand_action_pattern, name
         )
         if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:") and found != {READ_SNAPSHOTS}:
             raise PolicyFault(
                 f"Action: {format_json_value(name)} is not an action of s3; a bucket policy controls only s3 actions"
             )
-        if self.level < 3 and cluster_actions_in([name]):
+        if self.level < 3 and cluster_actions_in_patterns([name]):
             raise PolicyFault(f"Action: {format_json_value(name)} is an action for cluster administrators")
         if self.level < 3 and name != "*" and found & PAST_ACTIONS:
             raise PolicyFault(f"Action: {format_json_value(name)} is an action on a bucket's snapshots or history")
@@ -254,10 +254,10 @@ class StatementReader:
             return ["*"], False
         resources, excepted = _read_negatable_element(given, "Resource")
         if not self.strict:
-            resources = list(map(_pad_arn, resources))
+            resources = list(map(_pad_arn_with_wildcards, resources))
         for resource in resources:
             if resource != "*":
-                _call_for_element("Resource", self._check_resource, resource)
+                _call_with_element_in_errors("Resource", self._check_resource, resource)
         return resources, excepted
 
     def _check_resource(self, resource: str) -> None:
@@ -280,15 +280,15 @@ class StatementReader:
                     f" arn:aws:s3:::{self.bucket}/KEY"
                 )
 
-    def _check_keys_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
+    def _check_condition_keys_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
         for condition in conditions:
-            if not is_known_key(condition.key, self.level):
+            if not is_known_condition_key(condition.key, self.level):
                 message = f"{format_json_value(condition.written_key)} is not a condition key of s3, iam, sts or aws"
                 raise PolicyFault(f"Condition: {condition.operator}: {message}{spelling_hint(condition.key)}")
         of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
         for variable in sorted(variables, key=lambda each: each.key):
             key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
-            if not is_known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
+            if not is_known_condition_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
                 message = (
                     f"the variable {format_json_value(f'${{{key}}}')} is not a known condition key{spelling_hint(key)}"
                 )
@@ -299,9 +299,9 @@ class StatementReader:
         for resource in resources:
             parts = ["*"] if resource == "*" else split_arn(resource)
             if any("*" in part or "?" in part for part in parts[:5]) and resource != "*":
-                arns.append([_call_for_element("Resource", self._tokenize, part) for part in parts])
+                arns.append([_call_with_element_in_errors("Resource", self._tokenize, part) for part in parts])
             else:
-                plain.append(_call_for_element("Resource", self._tokenize, resource))
+                plain.append(_call_with_element_in_errors("Resource", self._tokenize, resource))
         return PatternSet(plain), ArnPatterns(arns) if arns else None
 
     def _tokenize(self, text: str) -> tuple[Token, ...]:
@@ -315,7 +315,11 @@ class StatementReader:
                 raise PolicyFault(f"Condition: {operator} has no condition key")
             for key, values in by_key.items():
                 wanted = require_strings(values, f"Condition: {operator}: {key}", scalars=True)
-                found.append(_call_for_element("Condition", Condition, operator, key, wanted, variables=self.variables))
+                found.append(
+                    _call_with_element_in_errors(
+                        "Condition", Condition, operator, key, wanted, variables=self.variables
+                    )
+                )
         return tuple(found)
 
 
@@ -336,7 +340,7 @@ def check_actions_fit_resources(names: Sequence[str], resources: Sequence[str], 
         )
 
 
-def _pad_arn(resource: str) -> str:
+def _pad_arn_with_wildcards(resource: str) -> str:
     """Append `*` for each component that is missing at the end of an ARN (IAM User Guide, 'Identify AWS resources with
     Amazon Resource Names')."""
     return resource + ":*" * (5 - resource.count(":")) if resource.startswith("arn:") else resource
@@ -378,7 +382,9 @@ def _read_negatable_element(given: JsonObject, element: str) -> tuple[list[str],
     return require_strings(given[name], name), negated
 
 
-def _call_for_element[**P, T](element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def _call_with_element_in_errors[**P, T](
+    element: str, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs
+) -> T:
     """Call a function, and prefix the message of any PolicyFault that it raises with the element's name."""
     try:
         return function(*args, **kwargs)

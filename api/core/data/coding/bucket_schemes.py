@@ -13,7 +13,7 @@ When a drive is added to a server, the number of copies or the erasure coding of
 """
 
 
-def parse_scheme(text: str) -> Scheme:
+def parse_storage_scheme(text: str) -> Scheme:
     """Parse a storage scheme, such as `3` for three replicas or `2+2` for erasure coding."""
     first, _, parity = text.partition("+")
     return ErasureCoded(int(first), int(parity)) if parity else Replicated(int(first))
@@ -29,7 +29,7 @@ def disk_bytes_per_byte(scheme: Scheme) -> float:
     return scheme.disks / (scheme.disks - tolerated_disk_losses(scheme))
 
 
-async def has_explicit_scheme(meta: MetaCalls, bucket: str) -> bool:
+async def has_owner_chosen_scheme(meta: MetaCalls, bucket: str) -> bool:
     """Return whether the bucket's owner has explicitly chosen its scheme. Also returns True if the bucket does not
     exist.
 
@@ -49,7 +49,7 @@ async def buckets_by_scheme(meta: MetaCalls) -> dict[Scheme, list[str]]:
     return found
 
 
-async def schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
+async def storage_schemes_in_use(meta: MetaCalls) -> dict[Scheme, list[str]]:
     """Return every storage scheme in use, with the names of the buckets that use it.
 
     Unlike `buckets_by_scheme`, this includes erasure coding schemes that no bucket uses, but that objects still have

@@ -57,7 +57,7 @@ class StripeLayout:
         """Return the length of a fragment, including its trailer."""
         return self.payload_bytes(index) + self.hashes_bytes + _TRAILER_FOOTER.size
 
-    def data_payloads(self, data: memoryview) -> dict[int, memoryview]:
+    def split_into_data_payloads(self, data: memoryview) -> dict[int, memoryview]:
         """Split the bytes of a chunk into the payloads of its data fragments, by fragment index."""
         return {index: data[index * self.slice_bytes :][: self.slice_bytes] for index in range(self.scheme.k)}
 
@@ -86,7 +86,7 @@ def encode(scheme: ErasureCoded, data: memoryview, hashes: bytes, parity: memory
     """
     shape = StripeLayout(scheme, len(data))
     step = shape.slice_bytes
-    known = shape.data_payloads(data)
+    known = shape.split_into_data_payloads(data)
     wanted = {scheme.k + row: parity[row * step :][: shape.payload_bytes(scheme.k)] for row in range(scheme.m)}
     compute_fragments(scheme.k, scheme.m, known, wanted)
     fragments = [
@@ -101,7 +101,7 @@ def encode_fragment(scheme: ErasureCoded, data: memoryview, hashes: bytes, index
     Raises Unavailable (CoderBroken) if the ISA-L library is missing or faulty.
     """
     shape = StripeLayout(scheme, len(data))
-    known = shape.data_payloads(data)
+    known = shape.split_into_data_payloads(data)
     if index in known:
         return _build_fragment(shape, hashes, index, known[index], shape.block_hashes_of(hashes, index))
     parity = memoryview(bytearray(shape.payload_bytes(index)))
@@ -109,7 +109,7 @@ def encode_fragment(scheme: ErasureCoded, data: memoryview, hashes: bytes, index
     return _build_fragment(shape, hashes, index, parity)
 
 
-def is_data_fragment(shape: StripeLayout, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
+def matches_data_fragment_id(shape: StripeLayout, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
     """Return whether `fragment_id` is the id of data fragment `index` of the chunk with these block hashes.
 
     `rest` is the part of the fragment's payload after its last full block.

@@ -17,7 +17,7 @@ from collections.abc import Collection, Sequence
 from cluster.placement import Placement
 from cluster.text import plural
 from metaraft.protocol.classes import writable_disks
-from metaraft.protocol.model import FRAGMENTS_MAX, Disk, ErasureCoded, invalid_coding
+from metaraft.protocol.model import FRAGMENTS_MAX, Disk, ErasureCoded, invalid_erasure_scheme_reason
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 _AUTOMATIC = (
@@ -33,7 +33,7 @@ _AUTOMATIC = (
 fragments."""
 
 
-def home_disks(chunk_id: bytes, scheme: ErasureCoded, placement: Placement[Disk]) -> list[bytes]:
+def preferred_disks_for_stripe(chunk_id: bytes, scheme: ErasureCoded, placement: Placement[Disk]) -> list[bytes]:
     """Return the disks on which a stripe belongs, whether they are up or not. A small cluster may have fewer disks than
     the stripe has fragments."""
     return [disk.disk_id for disk in placement.order(chunk_id, per_drive=scheme.files_per_drive_max)[: scheme.disks]]
@@ -63,7 +63,7 @@ def plan_fragment_puts(
     homeless = [index for index, disks in enumerate(held) if not disks]
     for index in homeless if candidates else ():
         add(index, candidates)
-    while (loss := zones.worst_domain_loss(held))[1] < scheme.k:
+    while (loss := zones.worst_failure_domain_loss(held))[1] < scheme.k:
         elsewhere = [disk_id for disk_id in candidates if zones.failure_domain(disk_id) != loss[0]]
         if not elsewhere:
             return None
@@ -73,16 +73,20 @@ def plan_fragment_puts(
     return added
 
 
-def supported_codings(disks: Collection[Disk]) -> list[ErasureCoded]:
+def supported_erasure_codings(disks: Collection[Disk]) -> list[ErasureCoded]:
     """Return the erasure coding schemes that these disks support, sorted by m and then by k."""
     zones, taking = Zones.from_disks(disks), [disk.disk_id for disk in writable_disks(disks, 0)]
     schemes = (ErasureCoded(k, m) for m in range(FRAGMENTS_MAX) for k in range(FRAGMENTS_MAX))
-    return [scheme for scheme in schemes if invalid_coding(scheme) is None and zones.can_store_stripe(scheme, taking)]
+    return [
+        scheme
+        for scheme in schemes
+        if invalid_erasure_scheme_reason(scheme) is None and zones.can_store_stripe(scheme, taking)
+    ]
 
 
-def automatic_coding(disks: Collection[Disk]) -> ErasureCoded | None:
+def choose_automatic_erasure_coding(disks: Collection[Disk]) -> ErasureCoded | None:
     """Return the scheme that `auto` selects for these disks, or None if they support no erasure coding."""
-    possible = supported_codings(disks)
+    possible = supported_erasure_codings(disks)
     return next((scheme for scheme in _AUTOMATIC if scheme in possible), None)
 
 
@@ -92,7 +96,7 @@ def unsupported_coding_reason(scheme: ErasureCoded | None, disks: Collection[Dis
 
     If `scheme` is None, any erasure coding scheme is acceptable.
     """
-    possible = supported_codings(disks)
+    possible = supported_erasure_codings(disks)
     if scheme in possible or (scheme is None and possible):
         return None
     taking = writable_disks(disks, 0)
@@ -100,7 +104,9 @@ def unsupported_coding_reason(scheme: ErasureCoded | None, disks: Collection[Dis
     can = f"{layout} can support {_format_scheme_ranges(possible) or 'no erasure coding'}"
     scheme = scheme or _AUTOMATIC[-1]
     spread = f", at most {scheme.m} of them in a zone" if Zones.from_disks(disks).count >= ZONES_MIN else ""
-    return f"{invalid_coding(scheme) or f'{scheme.k}+{scheme.m} needs {scheme.disks} disks{spread}'}; {can}"
+    return (
+        f"{invalid_erasure_scheme_reason(scheme) or f'{scheme.k}+{scheme.m} needs {scheme.disks} disks{spread}'}; {can}"
+    )
 
 
 def _format_scheme_ranges(schemes: Sequence[ErasureCoded]) -> str:

@@ -17,7 +17,7 @@ from itertools import pairwise
 from operator import xor
 
 from cluster.errors import Unavailable
-from cluster.isal import address_of, load_isal
+from cluster.isal import buffer_memory_address, load_isal
 
 TEST_VECTORS = {
     (2, 1): (b"Trilith!", "0d156929"),
@@ -38,7 +38,7 @@ def compute_fragments(k: int, m: int, known: Mapping[int, memoryview], wanted: M
     is too short is padded with zeros. Raises Unavailable (CoderBroken) if the ISA-L library is missing, or its results
     do not match the stored format.
     """
-    _check_library()
+    _check_isal_with_test_vectors()
     _compute_fragments(k, m, known, wanted)
 
 
@@ -55,24 +55,33 @@ def _compute_fragments(k: int, m: int, known: Mapping[int, memoryview], wanted: 
             return
         sources = {at: known[index][start:stop] for at, index in enumerate(indexes) if len(known[index]) >= stop}
         sources = sources or {0: memoryview(bytearray(stop - start))}
-        coefficients = bytes(_coefficients(k, m, indexes, index)[at] for index in targets for at in sources)
-        _multiply(coefficients, [*sources.values()], [*targets.values()])
+        coefficients = bytes(
+            _reconstruction_coefficients(k, m, indexes, index)[at] for index in targets for at in sources
+        )
+        _multiply_fragments_by_matrix(coefficients, [*sources.values()], [*targets.values()])
 
 
-def _multiply(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[memoryview]) -> None:
+def _multiply_fragments_by_matrix(matrix: bytes, sources: Sequence[memoryview], targets: Sequence[memoryview]) -> None:
     """Set each target to the sum of the sources, weighted by its row of the matrix."""
     library, tables = _require_isal(), ctypes.create_string_buffer(_TABLE_BYTES * len(matrix))
     sources = [memoryview(bytearray(one)) if one.readonly else one for one in sources]  # ctypes needs writable buffers
     library.ec_init_tables(len(sources), len(targets), matrix, tables)
-    library.ec_encode_data(len(sources[0]), len(sources), len(targets), tables, _pointers(sources), _pointers(targets))
+    library.ec_encode_data(
+        len(sources[0]),
+        len(sources),
+        len(targets),
+        tables,
+        _c_pointers_to_buffers(sources),
+        _c_pointers_to_buffers(targets),
+    )
 
 
-def _pointers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
-    return (ctypes.c_void_p * len(views))(*map(address_of, views))
+def _c_pointers_to_buffers(views: Sequence[memoryview]) -> "ctypes.Array[ctypes.c_void_p]":
+    return (ctypes.c_void_p * len(views))(*map(buffer_memory_address, views))
 
 
 @lru_cache(maxsize=1024)
-def _coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
+def _reconstruction_coefficients(k: int, m: int, known: tuple[int, ...], wanted: int) -> bytes:
     """Return the coefficient of each known fragment in the sum that produces the wanted fragment."""
     library, matrix, inverse = (
         _require_isal(),
@@ -98,18 +107,19 @@ def _require_isal() -> "ctypes.CDLL":
 
 
 @cache
-def _check_library() -> None:
+def _check_isal_with_test_vectors() -> None:
     """Check that ISA-L encodes and decodes the test vectors correctly. Raises Unavailable (CoderBroken) otherwise."""
     for (k, m), (data, parity) in TEST_VECTORS.items():
         stripe, size = data + bytes.fromhex(parity), len(data) // k
         fragments = [memoryview(stripe[start : start + size] * _REPEATS) for start in range(0, len(stripe), size)]
         if not (
-            _reconstructs_correctly(k, fragments, range(k, k + m)) and _reconstructs_correctly(k, fragments, range(m))
+            _reconstructs_lost_fragments(k, fragments, range(k, k + m))
+            and _reconstructs_lost_fragments(k, fragments, range(m))
         ):
             raise Unavailable("CoderBroken", f"the installed ISA-L computes wrong fragments for {k}+{m}")
 
 
-def _reconstructs_correctly(k: int, fragments: Sequence[memoryview], lost: range) -> bool:
+def _reconstructs_lost_fragments(k: int, fragments: Sequence[memoryview], lost: range) -> bool:
     wanted = {index: memoryview(bytearray(len(fragments[index]))) for index in lost}
     _compute_fragments(k, len(lost), {index: one for index, one in enumerate(fragments) if index not in lost}, wanted)
     return all(fragments[index] == fragment for index, fragment in wanted.items())

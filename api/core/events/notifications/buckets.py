@@ -9,7 +9,7 @@ from api.core.access.call import Call
 from api.core.events.notifications.messages import send_test_event
 from api.core.events.notifications.rules import Rule, build_subscribers, check_rules, decode_rules, invalid_rule_error
 from api.core.events.registry import read_targets
-from api.core.events.targets import allows_account
+from api.core.events.targets import target_allows_account
 from api.core.operations.commits import commit, read
 from cluster.errors import TrilithError, suppress_refused
 from cluster.sealing import Sealer
@@ -108,7 +108,7 @@ class BucketNotifications:
         for rule in rules:
             target = known.get(rule.target)
             is_granted = call.is_operator or any(old.target == rule.target for old in before)
-            if target is None or not (is_granted or allows_account(target, bucket.owner)):
+            if target is None or not (is_granted or target_allows_account(target, bucket.owner)):
                 reason = f"there is no target {rule.target!r} that this bucket may use; see `trilith target add`"
                 raise invalid_rule_error(f"{_INVALID_DESTINATION_MESSAGE}: {rule.arn}: {reason}", rule.arn, reason)
         return {rule.target: known[rule.target] for rule in rules}

@@ -12,7 +12,7 @@ from msgspec import UNSET
 from api.core.events.notifications.schema import TargetChange
 from api.core.events.senders import KIND_BY_SCHEME, Destination, load_sender_module
 from api.core.events.senders.webhook import new_signing_secret
-from api.core.events.targets import seal_credentials, unseal_destination
+from api.core.events.targets import decrypt_target_destination, encrypt_target_credentials
 from api.runtime.outbound.tls import tls_context
 from cluster.errors import Refused
 from cluster.sealing import Sealer
@@ -30,7 +30,7 @@ _S3_ONLY_FIELDS = ("bucket", "region", "bytes_per_s", "virtual_host", "losses")
 _KIND_OF_FIELD = dict.fromkeys((*_S3_ONLY_FIELDS, "session_token"), "s3") | {"signing_secret": "webhook"}
 
 
-def kind_from_url(url: str) -> TargetKind:
+def target_kind_from_url(url: str) -> TargetKind:
     """Return the kind of target that a URL's scheme selects. Raises Refused (InvalidArgument) for an unknown scheme."""
     scheme, separator, _ = url.partition("://")
     if not separator or scheme.lower() not in _SCHEMES:
@@ -43,7 +43,7 @@ def display_url(target: Target) -> str:
     return f"{_S3_SCHEME_PREFIX}{target.url}/{target.bucket}" if target.kind == "s3" else target.url
 
 
-def apply_change(target: Target, change: TargetChange, sealer: Sealer) -> Target:
+def apply_target_change(target: Target, change: TargetChange, sealer: Sealer) -> Target:
     """Return a copy of a target with all fields of a change applied, except `allow`.
 
     Blocks, because it imports the sender and reads files; call it in a thread. Raises Refused (InvalidArgument,
@@ -72,7 +72,7 @@ def apply_change(target: Target, change: TargetChange, sealer: Sealer) -> Target
     if destination.ca or destination.certificate:
         tls_context(destination.ca, destination.certificate)
     public = {name: given[name] for name in ("url", "user", "ca", "format", *_S3_ONLY_FIELDS) if name in given}
-    sealed = seal_credentials(
+    sealed = encrypt_target_credentials(
         sealer,
         target.name,
         destination.secret,
@@ -81,11 +81,11 @@ def apply_change(target: Target, change: TargetChange, sealer: Sealer) -> Target
         destination.session_token,
     )
     target = msgspec.structs.replace(target, **public, sealed=sealed)
-    _check_options(target)
+    _check_target_options(target)
     return target
 
 
-def _check_options(target: Target) -> None:
+def _check_target_options(target: Target) -> None:
     if not _REGION.fullmatch(target.region) or not 0 <= target.bytes_per_s < 1 << 63:
         raise _invalid_argument(
             "the region must have at most 63 letters, digits and hyphens, and the bandwidth must be a non-negative "
@@ -108,7 +108,7 @@ def _unseal_destination(target: Target, sealer: Sealer, *, is_replaced: bool) ->
     """
     if target.sealed:
         try:
-            return unseal_destination(target, sealer)
+            return decrypt_target_destination(target, sealer)
         except Refused as error:
             if not is_replaced:
                 raise Refused(
@@ -119,7 +119,7 @@ def _unseal_destination(target: Target, sealer: Sealer, *, is_replaced: bool) ->
 
 def _fields_from_url(text: str, kind: TargetKind) -> dict[str, str]:
     """Parse a target's URL into the fields that it sets. A user name without a password is treated as a token."""
-    if kind_from_url(text) != kind:
+    if target_kind_from_url(text) != kind:
         raise _invalid_argument(
             f"the new URL must also be of the kind {kind}; to use a different kind, add another target"
         )

@@ -12,9 +12,9 @@ import trio
 from api.core.events.changed_versions import read_changed_version
 from api.core.events.notifications.messages import event_message, lost_events_message, message_id_prefix
 from api.core.events.notifications.rules import RuleMatcher
-from api.core.events.records import EventSource, event_record, minio_record
+from api.core.events.records import EventSource, event_record, minio_event_record
 from api.core.events.senders import Sender, load_sender_module
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.core.feed.follower import ChangeHandler
 from cluster.config import Config
 from cluster.sealing import Sealer
@@ -94,7 +94,7 @@ class NotificationDelivery:
     async def _keep_sender_open(self, target: Target, shared: _SharedSender) -> None:
         try:
             kind = await trio.to_thread.run_sync(load_sender_module, target.kind)
-            async with kind.connect(unseal_destination(target, self._sealer)) as shared.sender:
+            async with kind.connect(decrypt_target_destination(target, self._sealer)) as shared.sender:
                 shared.ready.set()
                 await shared.unused.wait()
         except Exception as error:  # noqa: BLE001 - the follower reports it as the target's error
@@ -130,7 +130,7 @@ class _Notifier:
         assert rule_id is not None, "handle() must only receive changes that wants() accepted"
         bucket = self._source.bucket
         if self._format == "minio":
-            record = minio_record(
+            record = minio_event_record(
                 change, self._source, rule_id, await read_changed_version(self._meta.read, bucket, change)
             )
             body = {"EventName": record["eventName"], "Key": f"{bucket}/{change.key}", "Records": [record]}
@@ -138,7 +138,7 @@ class _Notifier:
             body = {"Records": [event_record(change, self._source, rule_id)]}
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
-    async def handle_gap(self, gap: FeedGap) -> None:
+    async def handle_missed_changes(self, gap: FeedGap) -> None:
         # A MinIO-format receiver would reject a message about lost events, blocking all later events.
         if self._format == "aws":
             await self._sender.send(lost_events_message(self._stream, self._source.bucket, self._generation, gap))

@@ -15,10 +15,10 @@ type FeedSubscription = tuple[Feed, SubscriptionState]
 
 async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[FeedSubscription]]:
     """Read the subscriptions of all buckets, including deleted buckets, keyed by target name. Raises Unavailable."""
-    return group_by_target(await read_feeds(MetaCalls(meta, until=deadline)))
+    return group_subscriptions_by_target(await read_feeds(MetaCalls(meta, until=deadline)))
 
 
-def group_by_target(feeds: Iterable[FeedState]) -> dict[str, list[FeedSubscription]]:
+def group_subscriptions_by_target(feeds: Iterable[FeedState]) -> dict[str, list[FeedSubscription]]:
     """Return the notification subscriptions in these feeds, grouped by target name."""
     found: dict[str, list[FeedSubscription]] = {}
     for one in feeds:

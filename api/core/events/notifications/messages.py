@@ -10,7 +10,7 @@ import msgspec
 import trio
 
 from api.core.events.senders import Message, load_sender_module
-from api.core.events.targets import unseal_destination
+from api.core.events.targets import decrypt_target_destination
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import TrilithError, Unavailable
 from cluster.sealing import Sealer
@@ -68,7 +68,7 @@ async def send_test_event(target: Target, sealer: Sealer, bucket: str, request_i
         event |= {"EventName": "s3:TestEvent", "Key": f"{bucket}/", "Records": []}
     kind, destination = (
         await trio.to_thread.run_sync(load_sender_module, target.kind),
-        unseal_destination(target, sealer),
+        decrypt_target_destination(target, sealer),
     )
     failure: TrilithError | None = Unavailable(
         "TargetFailed", f"the target did not respond within {TEST_TIMEOUT_S:.0f} s"

@@ -20,7 +20,7 @@ from urllib.parse import unquote_plus
 import msgspec
 
 from api.core.access.policies.patterns import Glob, Wildcard
-from api.core.events.records import EVENTS, MINIO_EVENTS, change_kinds_of, event_type_matches
+from api.core.events.records import EVENTS, MINIO_EVENTS, change_kinds_of_event_types, event_type_matches
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.feed import Change, ChangeKind, Subscriber
@@ -175,7 +175,8 @@ def check_rules(rules: Sequence[Rule]) -> None:
 def is_supported_event(event: str) -> bool:
     """Return whether a notification rule may list this event type."""
     return event != "s3:*" and (
-        any(event_type_matches(event, name) for name in _S3_EVENT_TYPES) or bool(change_kinds_of([event], MINIO_EVENTS))
+        any(event_type_matches(event, name) for name in _S3_EVENT_TYPES)
+        or bool(change_kinds_of_event_types([event], MINIO_EVENTS))
     )
 
 
@@ -228,8 +229,8 @@ def _selected_change_kinds(rule: Rule, format_: MessageFormat) -> frozenset[Chan
     A type that exists in both S3 and MinIO, such as `s3:ObjectCreated:*`, has MinIO's meaning only if the target uses
     MinIO's format.
     """
-    of_minio = [event for event in rule.events if format_ == "minio" or not change_kinds_of([event])]
-    return change_kinds_of(rule.events) | change_kinds_of(of_minio, MINIO_EVENTS)
+    of_minio = [event for event in rule.events if format_ == "minio" or not change_kinds_of_event_types([event])]
+    return change_kinds_of_event_types(rule.events) | change_kinds_of_event_types(of_minio, MINIO_EVENTS)
 
 
 def _key_filter(rule: Rule, *, as_written: bool) -> Callable[[str], bool]:

@@ -22,7 +22,7 @@ from api.core.events.notifications.schema import (
 )
 from api.core.events.registry import read_targets
 from api.core.events.senders import Destination
-from api.core.events.targets import arn_of, unseal_destination
+from api.core.events.targets import decrypt_target_destination, target_arn_of
 from api.core.operations.commits import commit, read
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused, TrilithError
@@ -65,18 +65,18 @@ class Targets:
         Raises Refused (InvalidArgument, MissingExtra, NoSuchUser, TargetExists, TooManyTargets, LevelTooLow).
         """
         blank = Target(
-            new.name, definitions.kind_from_url(new.url), "", accounts=(call.principal.name,), blocks=new.blocks
+            new.name, definitions.target_kind_from_url(new.url), "", accounts=(call.principal.name,), blocks=new.blocks
         )
         if new.blocks and blank.kind == "s3":
             raise Refused(
                 "InvalidArgument",
                 "a replication target cannot be set to block writes, because replication never misses a change",
             )
-        return await self._apply_and_store(blank, new, call)
+        return await self._apply_change_and_store_target(blank, new, call)
 
     async def change(self, name: str, change: TargetChange, call: Call) -> TargetEntry:
         """Change a target's settings. The target keeps its undelivered events. Raises the same errors as `add`."""
-        return await self._apply_and_store(await self._read_target(name, call), change, call)
+        return await self._apply_change_and_store_target(await self._read_target(name, call), change, call)
 
     async def remove(self, name: str, call: Call, *, force: bool) -> None:
         """Remove a target. With `force`, also remove its notification rules and discard their undelivered events.
@@ -88,7 +88,7 @@ class Targets:
             await commit(self._meta, RemoveSubscription(state.subscription.id), call)
         await commit(self._meta, RemoveTarget(name), call, call.idempotency_key("RemoveTarget", "", name, None))
 
-    async def list_entries(self, call: Call) -> list[TargetEntry]:
+    async def list_target_entries(self, call: Call) -> list[TargetEntry]:
         """Return all targets, each with the delivery state of its notifications."""
         used = await subscriptions_by_target(self._meta, call.deadline)
         return [
@@ -101,7 +101,7 @@ class Targets:
         target, began, error, found = await self._read_target(name, call), trio.current_time(), "", StoreProbeResult()
         try:
             if target.kind == "s3":
-                found = await self._test_store(target, unseal_destination(target, self._sealer))
+                found = await self._test_store(target, decrypt_target_destination(target, self._sealer))
             else:
                 await send_test_event(target, self._sealer, "", call.trace_id)
         except TrilithError as failure:
@@ -162,14 +162,14 @@ class Targets:
             return chosen
         raise Refused("NoSuchRule", f"no {f'rule of {bucket[:80]!r}' if bucket else 'bucket'} sends events to {name!r}")
 
-    async def _apply_and_store(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
+    async def _apply_change_and_store_target(self, before: Target, change: TargetChange, call: Call) -> TargetEntry:
         await self._meta.require_level(3, "a target")
         if change.session_token or change.virtual_host or change.losses:
             await self._meta.require_level(4, "a session token, a virtual host or an allowed loss")
         if change.format == "minio":
             await self._meta.require_level(4, "MinIO's message format")
         began = trio.current_time()
-        target = await trio.to_thread.run_sync(definitions.apply_change, before, change, self._sealer)
+        target = await trio.to_thread.run_sync(definitions.apply_target_change, before, change, self._sealer)
         call.extend_deadline(began)
         if change.allow is not UNSET:
             if len(change.allow) > ALLOWED_USERS_MAX:
@@ -184,14 +184,16 @@ class Targets:
         # After a retry, the stored target has the signing secret from the first attempt.
         stored = await self._read_target(target.name, call)
         entry = await self._describe_target(stored, call)
-        is_generated = change.signing_secret == "" or (change.signing_secret is UNSET and not self._can_unseal(before))
+        is_generated = change.signing_secret == "" or (
+            change.signing_secret is UNSET and not self._can_decrypt_credentials(before)
+        )
         if stored.kind == "webhook" and is_generated:
-            entry.signing_secret = unseal_destination(stored, self._sealer).signing_secret
+            entry.signing_secret = decrypt_target_destination(stored, self._sealer).signing_secret
         return entry
 
-    def _can_unseal(self, target: Target) -> bool:
+    def _can_decrypt_credentials(self, target: Target) -> bool:
         with suppress(Refused):
-            return bool(unseal_destination(target, self._sealer))
+            return bool(decrypt_target_destination(target, self._sealer))
         return False
 
     async def _account_of_user(self, user: str, call: Call) -> str:
@@ -216,7 +218,7 @@ class Targets:
                 allow.append((await read(self._meta, GetUser(account), call)).user.name)
         return TargetEntry(
             name=target.name,
-            arn=arn_of(target),
+            arn=target_arn_of(target),
             kind=target.kind,
             url=definitions.display_url(target),
             user=target.user,

@@ -28,10 +28,10 @@ from api.core.events.senders.broker import (
     invalid_url_error,
     open_threaded_sender,
     parse_url,
-    set_if_pending,
+    set_future_result_if_pending,
 )
 from api.core.events.senders.pace import Overloaded
-from api.core.events.senders.relay import route_to
+from api.core.events.senders.relay import route_to_broker
 from api.runtime.outbound.tls import tls_context
 from cluster.backoff import Backoff
 
@@ -96,7 +96,7 @@ class _Connection:
         return self._channel is not None and self._channel.is_open
 
     async def open(self) -> None:
-        async with route_to(*self._server) as route:
+        async with route_to_broker(*self._server) as route:
             await self._open(*route)
 
     async def _open(self, host: str, port: int) -> None:
@@ -104,16 +104,20 @@ class _Connection:
         parameters.host, parameters.port = host, port  # TLS still verifies the original server name
         opened = self._register_future(0)
         self._connection = connection = AsyncioConnection(
-            parameters, partial(set_if_pending, opened), self._on_closed, self._on_closed
+            parameters, partial(set_future_result_if_pending, opened), self._on_closed, self._on_closed
         )
         await opened
-        connection.add_on_connection_blocked_callback(self._on_blocked)
-        connection.add_on_connection_unblocked_callback(self._on_unblocked)
-        channel = connection.channel(on_open_callback=partial(set_if_pending, opened := self._register_future(0)))
+        connection.add_on_connection_blocked_callback(self._on_connection_blocked)
+        connection.add_on_connection_unblocked_callback(self._on_connection_unblocked)
+        channel = connection.channel(
+            on_open_callback=partial(set_future_result_if_pending, opened := self._register_future(0))
+        )
         channel.add_on_close_callback(self._on_closed)
-        channel.add_on_return_callback(self._on_returned)
+        channel.add_on_return_callback(self._on_message_returned)
         await opened
-        channel.confirm_delivery(self._on_confirmed, partial(set_if_pending, opened := self._register_future(0)))
+        channel.confirm_delivery(
+            self._on_message_confirmed, partial(set_future_result_if_pending, opened := self._register_future(0))
+        )
         await opened
         self._channel = channel
 
@@ -133,17 +137,17 @@ class _Connection:
         self._published.pop(message, None)
         result.result()
 
-    def _on_blocked(self, _: object, frame: Method[Connection.Blocked]) -> None:
-        set_if_pending(self._blocked, str(frame.method.reason))
+    def _on_connection_blocked(self, _: object, frame: Method[Connection.Blocked]) -> None:
+        set_future_result_if_pending(self._blocked, str(frame.method.reason))
 
-    def _on_unblocked(self, *_: object) -> None:
+    def _on_connection_unblocked(self, *_: object) -> None:
         self._blocked = asyncio.Future()
 
     def _register_future(self, tag: int, message_id: str = "") -> asyncio.Future[Any]:
         self._waiting[tag] = message_id, asyncio.get_running_loop().create_future()
         return self._waiting[tag][1]
 
-    def _on_confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
+    def _on_message_confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
         last = frame.method.delivery_tag
         tags = list(takewhile(lambda tag: tag <= last, self._waiting)) if frame.method.multiple else [last]
         self._resolve_futures(tags, self._rejection_error() if isinstance(frame.method, Basic.Nack) else None)
@@ -153,7 +157,9 @@ class _Connection:
         text = f"the broker rejected the message, because {queue} is full or down; empty it, or raise its limit"
         return Overloaded("TargetUnavailable", text, _FULL_EXCHANGE_BACKOFF if self._exchange else _FULL_QUEUE_BACKOFF)
 
-    def _on_returned(self, _channel: object, _method: object, properties: BasicProperties, _body: bytes) -> None:
+    def _on_message_returned(
+        self, _channel: object, _method: object, properties: BasicProperties, _body: bytes
+    ) -> None:
         tags = [tag for tag, (message_id, _) in self._waiting.items() if message_id == properties.message_id]
         where = f"is bound to the exchange {self._exchange} for the key" if self._exchange else "has the name"
         self._resolve_futures(tags, BrokerError(f"no queue {where} {self._routing_key!r}"))

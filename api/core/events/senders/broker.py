@@ -62,7 +62,7 @@ class BrokerError(Exception):
     """A broker failure with a message that is meant for the operator."""
 
 
-def set_if_pending[T](result: asyncio.Future[T], value: T) -> None:
+def set_future_result_if_pending[T](result: asyncio.Future[T], value: T) -> None:
     if not result.done():
         result.set_result(value)
 

@@ -17,13 +17,13 @@ from api.core.events.senders.broker import (
     invalid_url_error,
     open_threaded_sender,
     parse_url,
-    set_if_pending,
+    set_future_result_if_pending,
 )
 from cluster.errors import Refused
 from cluster.limits import BROKER_WAIT_S
 from cluster.outside_proxy import additional_ca_files
 from cluster.outside_tls import outbound_tls_context
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 
 _URL_FORMAT = "kafka://HOST[:PORT][,HOST...]/TOPIC[?sasl=SCRAM-SHA-512], or kafkas://... for TLS"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
@@ -52,7 +52,7 @@ def check(destination: Destination) -> BrokerUrl:
 def _producer_settings(destination: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
     tls = destination.url.startswith("kafkas:")
     settings: dict[str, str | int | bool] = {
-        "bootstrap.servers": ",".join(join_listen(*server) for server in url.servers),
+        "bootstrap.servers": ",".join(format_listen_address(*server) for server in url.servers),
         "client.id": "trilith",
         "security.protocol": ("sasl_" if destination.user else "") + ("ssl" if tls else "plaintext"),
         "enable.idempotence": True,  # implies acks=all, and preserves the order across retries
@@ -127,7 +127,7 @@ class _Connection:
 
     def _on_delivery(self, report: asyncio.Future[KafkaError | None], error: KafkaError | None, _: object) -> None:
         if not report.done():
-            self._loop.call_soon_threadsafe(set_if_pending, report, error)
+            self._loop.call_soon_threadsafe(set_future_result_if_pending, report, error)
 
     async def close(self) -> None:
         self.is_open = False

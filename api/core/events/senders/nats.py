@@ -25,10 +25,10 @@ from nats.js.errors import NoStreamResponseError
 
 from api.core.events.senders import Destination, Message, Sender
 from api.core.events.senders.broker import BrokerError, BrokerUrl, invalid_url_error, open_threaded_sender, parse_url
-from api.core.events.senders.relay import route_to
+from api.core.events.senders.relay import route_to_broker
 from api.runtime.outbound.tls import tls_context
 from cluster.limits import BROKER_WAIT_S
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 
 _URL_FORMAT = "nats://HOST[:PORT][,HOST...]/SUBJECT[?jetstream=off], or natss://... for TLS"
 _SUBJECT = re.compile(r"[^\s.*>]+(\.[^\s.*>]+)*")
@@ -94,14 +94,14 @@ class _Connection:
         return self._client.is_connected
 
     async def open(self) -> None:
-        async with route_to(*self._server) as route:
+        async with route_to_broker(*self._server) as route:
             await self._open(*route)
 
     async def _open(self, host: str, port: int) -> None:
         destination = self._destination
         try:
             await self._client.connect(
-                f"nats://{join_listen(host, port)}",
+                f"nats://{format_listen_address(host, port)}",
                 name="trilith",
                 tls=tls_context(destination.ca, destination.certificate)
                 if destination.url.startswith("natss:")
@@ -148,7 +148,7 @@ class _Connection:
         if time.monotonic() < known.missing_until:
             if not (name := await self._find_stream_name(wait_s)):
                 raise BrokerError(missing)
-            if await self._has_no_ack(name):
+            if await self._stream_has_no_ack_option(name):
                 raise BrokerError(
                     f"the stream {name} has the option no_ack; turn it off, or add ?jetstream=off to the URL"
                 )
@@ -183,7 +183,7 @@ class _Connection:
         except Error:
             return ""
 
-    async def _has_no_ack(self, stream: str) -> bool:
+    async def _stream_has_no_ack_option(self, stream: str) -> bool:
         """Return whether a stream is known to have `no_ack` set. Returns False if the user may not read its
         configuration."""
         with suppress(TimeoutError, Error):

@@ -67,17 +67,17 @@ class ThrottledSender:
 
     async def send(self, message: Message) -> None:
         if self._queue_lock.locked() or not self._has_capacity or self._next_at > trio.current_time():
-            await self._wait_until_allowed()
+            await self._wait_until_allowed_to_send()
         self._running += 1
         began, running = trio.current_time(), self._running
         self._next_at = began + self._spacing_s
         try:
             await self._sender.send(message)
         except Overloaded as error:
-            self._slow_down(message, error, began)
+            self._decrease_send_rate(message, error, began)
             raise
         else:
-            self._speed_up(began, running)
+            self._increase_send_rate(began, running)
         finally:
             self._running -= 1
             self._ended.unpark()
@@ -86,14 +86,14 @@ class ThrottledSender:
     def _has_capacity(self) -> bool:
         return self._running + 1 <= self._parallel
 
-    async def _wait_until_allowed(self) -> None:
+    async def _wait_until_allowed_to_send(self) -> None:
         async with self._queue_lock:
             while (wait_s := self._next_at - trio.current_time()) > 0 or not self._has_capacity:
                 if wait_s > _WAIT_S_MAX:
                     raise Unavailable(*self._cause)
                 await (trio.sleep_until(self._next_at) if wait_s > 0 else self._ended.park())
 
-    def _speed_up(self, began: float, running: int) -> None:
+    def _increase_send_rate(self, began: float, running: int) -> None:
         if began < self._paused_at:
             return
         self._pauses = 0
@@ -103,7 +103,7 @@ class ThrottledSender:
             growth_min = _GROWTH_MIN if running + 1 > self._parallel else 0.0
             self._parallel = min(max(safe, self._parallel + growth_min), self._parallel + 1, self._parallel_max)
 
-    def _slow_down(self, message: Message, error: Overloaded, began: float) -> None:
+    def _decrease_send_rate(self, message: Message, error: Overloaded, began: float) -> None:
         if len(self._overloading) >= _OVERLOADING_IDS_MAX:
             self._overloading.clear()
         if message.id not in self._overloading:
@@ -116,4 +116,4 @@ class ThrottledSender:
                 self._spacing_s = min(2 * max(self._spacing_s, 2 * _SPACING_S_MIN), _SPACING_S_MAX)
             self._pauses, self._paused_at = self._pauses + 1, trio.current_time()
         self._parallel, self._cause = 1.0, (error.code, error.message)
-        self._next_at = max(self._next_at, trio.current_time() + error.pause.delay_after(max(1, self._pauses)))
+        self._next_at = max(self._next_at, trio.current_time() + error.pause.delay_after_failures(max(1, self._pauses)))

@@ -20,9 +20,9 @@ from api.core.events.senders.broker import (
     invalid_url_error,
     open_threaded_sender,
     parse_url,
-    set_if_pending,
+    set_future_result_if_pending,
 )
-from api.core.events.senders.relay import route_to
+from api.core.events.senders.relay import route_to_broker
 from api.runtime.outbound.tls import tls_context
 
 _URL_FORMAT = "redis://HOST[:PORT][/DATABASE]?list=KEY or ?hash=KEY, or rediss://... for TLS"
@@ -42,7 +42,7 @@ def check(destination: Destination) -> BrokerUrl:
     return url
 
 
-def command_for(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
+def redis_command_for_message(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
     """Return the Redis command that stores a message in a `list` or a `hash`.
 
     Consumers of a hash or of MinIO's format expect only events. So for a test event or a gap notice, the command only
@@ -72,7 +72,7 @@ class _Connection:
         to, (host, port) = self._destination, self._url.servers[0]
         tls = tls_context(to.ca, to.certificate) if to.url.startswith("rediss:") else None
         try:
-            async with route_to(host, port) as route:
+            async with route_to_broker(host, port) as route:
                 reader, self._writer = await asyncio.open_connection(*route, ssl=tls, server_hostname=tls and host)
         except OSError as error:
             raise BrokerError(f"no connection to Redis: {error}") from error
@@ -84,7 +84,7 @@ class _Connection:
 
     async def publish(self, message: Message) -> None:
         [(structure, key)] = self._url.options.items()
-        await self._send_command(*command_for(message, structure, key))
+        await self._send_command(*redis_command_for_message(message, structure, key))
 
     async def _send_command(self, *arguments: str | bytes) -> None:
         if self._writer is None or not self.is_open:
@@ -106,12 +106,12 @@ class _Connection:
         reason = "the connection was closed"
         try:
             while (line := await reader.readline()) and self._replies:
-                set_if_pending(self._replies.popleft(), line.decode(errors="replace").strip())
+                set_future_result_if_pending(self._replies.popleft(), line.decode(errors="replace").strip())
         except (OSError, ValueError) as error:  # ValueError: a line of more than 64 KiB
             reason = str(error)
         self.is_open = False
         for reply in self._replies:
-            set_if_pending(reply, f"-{reason}")
+            set_future_result_if_pending(reply, f"-{reason}")
 
     async def close(self) -> None:
         if self._writer is not None:

@@ -13,17 +13,17 @@ import trio
 
 from api.runtime.outbound.tunnel import open_stream
 from cluster.limits import BROKER_WAIT_S, KIB
-from cluster.outside_proxy import proxy_for
-from cluster.ports import join_listen
+from cluster.outside_proxy import configured_proxy_for_url
+from cluster.ports import format_listen_address
 
 
 @asynccontextmanager
-async def route_to(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
+async def route_to_broker(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
     """Yield the host and port to connect to in order to reach a server, through the proxy if one is configured.
 
     The address is valid for one connection, which must be opened inside this context. Raises OSError.
     """
-    if proxy_for(f"//{join_listen(host, port)}") is None:
+    if configured_proxy_for_url(f"//{format_listen_address(host, port)}") is None:
         yield host, port
         return
     tunnel = await asyncio.to_thread(trio.run, _open_tunnel, host, port)

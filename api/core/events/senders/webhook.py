@@ -26,11 +26,11 @@ from api.core.events.senders import Destination, Message, Sender
 from api.core.events.senders.pace import Overloaded, ThrottledSender
 from api.runtime.outbound.retry_after import retry_after_s
 from api.runtime.outbound.tls import tls_context
-from api.runtime.outbound.tunnel import open_proxy, open_stream
+from api.runtime.outbound.tunnel import connect_to_proxy, open_stream
 from cluster.backoff import Backoff
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
-from cluster.outside_proxy import proxy_for
+from cluster.outside_proxy import configured_proxy_for_url
 from cluster.text import human_seconds
 
 CONNECTIONS_MAX = 32
@@ -182,7 +182,7 @@ class _Webhook:
         self._address, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
         self._key = _decode_signing_secret(destination.signing_secret)
         # Many proxies allow CONNECT tunnels only for HTTPS.
-        self._proxy = None if context else proxy_for(destination.url)
+        self._proxy = None if context else configured_proxy_for_url(destination.url)
         origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
         self._head = (
             f"POST {origin}{url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
@@ -221,7 +221,7 @@ class _Webhook:
         if self._idle:
             with suppress(*_CONNECTION_ERRORS):  # the server may have just closed the idle connection
                 return await self._exchange(self._idle.pop(), request)
-        plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
+        plain = await (connect_to_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
         return await self._exchange(_Connection(plain, self._context, self._host), request)
 
     async def _exchange(self, connection: _Connection, request: bytes) -> _Response:

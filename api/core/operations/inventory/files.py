@@ -73,7 +73,7 @@ class CsvFormatter:
             "BucketKeyStatus": lambda one: "ENABLED" if one.encryption and one.encryption.bucket_key else "DISABLED",
             "ChecksumAlgorithm": algorithm_of,
             "ObjectAccessControlList": self._encode_acl,
-            "ObjectOwner": self._owner,
+            "ObjectOwner": self._version_owner,
         }
         self._fields = [
             (values[name], name in _DELETE_MARKER_FIELDS) for name in column_names(configuration) if name in FIELDS
@@ -93,14 +93,14 @@ class CsvFormatter:
         cells += [(value(version) or "") if of_markers or not is_marker else "" for value, of_markers in self._fields]
         return '"' + '","'.join([cell.replace('"', '""') for cell in cells]) + '"\n'
 
-    def _owner(self, version: Version) -> str:
+    def _version_owner(self, version: Version) -> str:
         is_enforced = self._rules.ownership == "BucketOwnerEnforced"
         return self._bucket.owner if is_enforced else self._owner_of(version, self._bucket)
 
     def _encode_acl(self, version: Version) -> str:
         acl = version.acl
         if acl is None or self._rules.ownership == "BucketOwnerEnforced":
-            acl = (Grant(self._owner(version), "FULL_CONTROL"),)
+            acl = (Grant(self._version_owner(version), "FULL_CONTROL"),)
         grants = [
             (
                 {"uri": one.grantee, "type": "Group"}
@@ -118,7 +118,7 @@ def _format_bool(value: bool) -> str:
     return "true" if value else "false"
 
 
-def md5_of(content: bytes) -> bytes:
+def md5_digest(content: bytes) -> bytes:
     return hashlib.md5(content, usedforsecurity=False).digest()
 
 
@@ -128,7 +128,7 @@ def data_file_name(report: InventoryReportRow, file: ReportFile) -> str:
     The name depends on the content, so a steward that has lost its lease cannot overwrite the file with different
     lines.
     """
-    return f"data/{UUID(bytes=md5_of(report.revision.to_bytes(8) + file.md5), version=3)}.csv.gz"
+    return f"data/{UUID(bytes=md5_digest(report.revision.to_bytes(8) + file.md5), version=3)}.csv.gz"
 
 
 def manifest_name(report: InventoryReportRow) -> str:
@@ -158,5 +158,5 @@ def manifest_files(
     return [
         (symlink, "text/plain", "".join(f"s3://{configuration.target.name}/{key}\n" for key in keys).encode()),
         (manifest_name(report), "application/json", content),
-        (manifest_name(report).replace(".json", ".checksum"), "text/plain", md5_of(content).hex().encode()),
+        (manifest_name(report).replace(".json", ".checksum"), "text/plain", md5_digest(content).hex().encode()),
     ]

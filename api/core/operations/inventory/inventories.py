@@ -11,8 +11,8 @@ from api.core.access.keyring import Keyring
 from api.core.access.principal import access_denied_error
 from api.core.operations.commits import commit, read
 from api.core.operations.inventory.configuration import InventoryConfiguration, check_configuration
-from api.core.operations.inventory.permissions import authorize_configuration, authorize_report
-from api.core.operations.jobs.actors import CallWithContext, build_job_starter
+from api.core.operations.inventory.permissions import authorize_configuration, authorize_report_generation
+from api.core.operations.jobs.actors import CallWithContext, build_job_caller_record
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.inventory import SetInventory, StartInventoryReport
@@ -58,8 +58,8 @@ class Inventories:
         await read(self.meta, GetBucket(bucket), call)  # only checks that the bucket exists
         check_configuration(configuration, name, like_minio=self.like_minio)
         await self.meta.require_level(4, "An inventory")
-        await authorize_report(self.authorizer, bucket, configuration, acting)
-        starter = build_job_starter(self.keyring, acting, is_lasting=True)
+        await authorize_report_generation(self.authorizer, bucket, configuration, acting)
+        starter = build_job_caller_record(self.keyring, acting, is_lasting=True)
         command = SetInventory(
             bucket,
             name,

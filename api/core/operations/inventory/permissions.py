@@ -23,7 +23,7 @@ async def authorize_configuration(
     await authorizer.require(CONFIGURE, bucket, "", acting.call, acting.context.with_condition_keys(fields))
 
 
-async def authorize_report(
+async def authorize_report_generation(
     authorizer: Authorizer,
     bucket: str,
     configuration: InventoryConfiguration,

@@ -54,7 +54,7 @@ class CallWithContext(NamedTuple):
 decode_actor = msgspec.msgpack.Decoder(StoredCaller).decode
 
 
-def build_job_starter(keyring: Keyring, acting: CallWithContext, *, is_lasting: bool = False) -> JobStarter:
+def build_job_caller_record(keyring: Keyring, acting: CallWithContext, *, is_lasting: bool = False) -> JobStarter:
     """Return the record of the request's caller that a new job stores.
 
     Set `is_lasting` for a long-lived setting, such as an inventory: temporary credentials then do not expire. They
@@ -70,17 +70,17 @@ def build_job_starter(keyring: Keyring, acting: CallWithContext, *, is_lasting: 
     kept = {name: facts[name] for name in _INHERITED_CONDITION_KEYS if name in facts}
     actor = StoredCaller(keyring.root, access_key, mark, session, acting.context.client, kept)
     return JobStarter(
-        principal.display_name or principal.name, starter_identity(principal), msgspec.msgpack.encode(actor)
+        principal.display_name or principal.name, job_caller_identity(principal), msgspec.msgpack.encode(actor)
     )
 
 
-def root_starter(root: str) -> JobStarter:
+def root_job_caller_record(root: str) -> JobStarter:
     """Return the caller record for a job that the root key starts."""
     actor = StoredCaller(root, "", b"", None, "", {})
-    return JobStarter("root", starter_identity(Principal(root, "root")), msgspec.msgpack.encode(actor))
+    return JobStarter("root", job_caller_identity(Principal(root, "root")), msgspec.msgpack.encode(actor))
 
 
-def starter_identity(principal: Principal) -> str:
+def job_caller_identity(principal: Principal) -> str:
     """Return a string that distinguishes this principal from all other callers, to recognize who started a job."""
     return principal.caller.initiator_id
 
@@ -96,7 +96,9 @@ async def call_as_job_starter(
     if actor.session is not None:
         principal = await keyring.refresh_principal(Principal("", "user", session=actor.session), deadline=deadline)
     elif actor.access_key:
-        principal = (await keyring.find_by_fingerprint(actor.access_key, actor.mark, deadline, trace_id)).principal
+        principal = (
+            await keyring.find_key_by_secret_fingerprint(actor.access_key, actor.mark, deadline, trace_id)
+        ).principal
     else:
         principal = Principal(actor.root, "root", "root")
     facts: ConditionValues = actor.facts | {

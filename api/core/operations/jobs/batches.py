@@ -29,7 +29,7 @@ from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.jobs import JobScope, JobStep, QuotaReservations, Skip
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.jobs import JobPairsFound, ListJobPairs, SourceTargetPair
-from metaraft.protocol.rewrites import storage_goal
+from metaraft.protocol.rewrites import target_storage_format
 
 _PER_KEY_ERRORS = frozenset(
     {
@@ -99,10 +99,12 @@ class BatchPlanner:
     async def authorize_rename_prefixes(self, scope: JobScope, acting: CallWithContext) -> None:
         """Check that the caller may change every key under both prefixes of a rename, because the rename blocks other
         writers there. Raises Refused otherwise."""
-        await self._authorize_prefix(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
-        await self._authorize_prefix(("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting)
+        await self._authorize_all_keys_under_prefix(("s3:DeleteObject",), scope.bucket, scope.prefix, acting)
+        await self._authorize_all_keys_under_prefix(
+            ("s3:DeleteObject", "s3:PutObject"), scope.to_bucket, scope.to_prefix, acting
+        )
 
-    async def _authorize_prefix(
+    async def _authorize_all_keys_under_prefix(
         self, actions: tuple[str, ...], bucket: str, prefix: str, acting: CallWithContext
     ) -> None:
         for action in actions:
@@ -143,9 +145,9 @@ class BatchPlanner:
                 continue
             try:
                 if pair.source is not None:
-                    await self._authorize_source(scope, ObjectName(found.source, pair.key), pair.source, acting)
+                    await self._authorize_source_object(scope, ObjectName(found.source, pair.key), pair.source, acting)
                 if has_target:
-                    await self._authorize_target(scope, pair, acting)
+                    await self._authorize_target_object(scope, pair, acting)
                 self._check_step_possible(scope, found, pair, is_lost=pair.key in unreadable)
             except Refused as error:
                 if error.code not in _PER_KEY_ERRORS:
@@ -153,9 +155,9 @@ class BatchPlanner:
                 batch.skipped.append(Skip(pair.key, error.code, error.message))
             else:
                 batch.allowed.append(pair)
-                batch.plain += scope.leaves_unencrypted(pair.source, found.target)
+                batch.plain += scope.leaves_object_unencrypted(pair.source, found.target)
                 batch.weaker += scope.weakens_encryption(pair.source, pair.target, found.target)
-        call.authorization.forget_objects()
+        call.authorization.forget_object_versions()
         return batch
 
     def _check_step_possible(
@@ -174,7 +176,7 @@ class BatchPlanner:
             raise Refused(
                 "NeedsCopy", f"the bucket {target.name!r} requires a different encryption; copy the object instead"
             )
-        is_single = found.origin is not None and storage_goal(found.origin, source).scheme.disks == 1
+        is_single = found.origin is not None and target_storage_format(found.origin, source).scheme.disks == 1
         if is_single and target.scheme.disks > 1 and self._readability.has_chunks(source):
             raise Refused(
                 "NotDurable",
@@ -199,13 +201,15 @@ class BatchPlanner:
             return ObjectName(found.source, pair.key) if readability.has_chunks(pair.source) else None
 
         was_settled = readability.nodes.has_no_starting_daemons()
-        verdicts = await readability.check_unreadable([*map(source_to_check, found.pairs)], acting.call.deadline)
+        verdicts = await readability.check_which_objects_unreadable(
+            [*map(source_to_check, found.pairs)], acting.call.deadline
+        )
         if any(verdicts) and not (was_settled and readability.nodes.has_no_starting_daemons()):
             raise Unavailable("NoCopyReached", "the disks that store some of the objects are not responding yet")
         unreadable = {pair.key for pair in compress(found.pairs, verdicts)}
-        return found.truncated_to(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
+        return found.truncated_to_count(len(verdicts)) if len(verdicts) < len(found.pairs) else found, unreadable
 
-    async def _authorize_source(
+    async def _authorize_source_object(
         self, scope: JobScope, name: ObjectName, version: Version, acting: CallWithContext
     ) -> None:
         call, context = acting
@@ -218,7 +222,7 @@ class BatchPlanner:
             await require("s3:DeleteObject")
         await self._keys.authorize_decrypt(version.encryption, (scope.bucket, name.key), call)
 
-    async def _authorize_target(self, scope: JobScope, pair: SourceTargetPair, acting: CallWithContext) -> None:
+    async def _authorize_target_object(self, scope: JobScope, pair: SourceTargetPair, acting: CallWithContext) -> None:
         (call, context), version = acting, pair.source
         bucket, key = scope.to_bucket, decode_key(scope.target_key(pair.key).encode())
         await _pin_version_for_authorization(ObjectName(bucket, key), pair.target, acting)
@@ -258,7 +262,7 @@ async def _pin_version_for_authorization(name: ObjectName, version: Version | No
     async def known_version() -> Version | None:
         return version
 
-    await acting.call.authorization.depend_on_object(name, known_version)
+    await acting.call.authorization.record_dependency_on_object(name, known_version)
 
 
 def _check_acl_not_blocked(acl: Acl, acting: CallWithContext, rules: Rules) -> None:

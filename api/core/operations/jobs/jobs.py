@@ -11,7 +11,7 @@ from api.core.access.principal import access_denied_error
 from api.core.data.readability import ReadabilityChecker
 from api.core.kms.object_keys import ObjectKeys
 from api.core.operations.commits import commit, read
-from api.core.operations.jobs.actors import CallWithContext, build_job_starter, starter_identity
+from api.core.operations.jobs.actors import CallWithContext, build_job_caller_record, job_caller_identity
 from api.core.operations.jobs.batches import Batch, BatchPlanner
 from api.core.operations.listings import listing_deadline
 from api.core.operations.names import check_bucket_name
@@ -23,7 +23,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.jobs import RenamePrefix, SetJobState, StartJob
 from metaraft.protocol.compression import Compression
-from metaraft.protocol.jobs import BucketJob, JobScope, QuotaReservations, invalid_scope
+from metaraft.protocol.jobs import BucketJob, JobScope, QuotaReservations, invalid_job_scope_reason
 from metaraft.protocol.queries.jobs import ListJobPairs, ListJobs
 
 _ATOMIC_ATTEMPTS = 3
@@ -49,7 +49,7 @@ class Jobs:
         self._keyring = keyring
         self._batches = BatchPlanner(meta, access.authorizer, keys, readability)
 
-    async def authorize_source(
+    async def authorize_source_listing(
         self, bucket: str, prefix: str, acting: CallWithContext, *, reads_snapshots: bool
     ) -> None:
         """Check that the caller may list the keys, and if necessary the snapshots, that a job would read. Raises
@@ -77,7 +77,7 @@ class Jobs:
         has_target = scope.kind != "clone"
         batch = await self._batches.plan_batch(scope, None, after, acting, has_target=has_target, reserved=reserved)
         if not after and (scope.kind != "rename" or batch.until is not None):
-            await self._authorize_start(scope, acting)
+            await self._authorize_job_preparation(scope, acting)
         return batch
 
     async def start(self, scope: JobScope, acting: CallWithContext) -> BucketJob:
@@ -86,19 +86,19 @@ class Jobs:
         Raises Refused (NoSuchKey) if no key has the prefix, and the errors of `StartJob`. If a key in the first batch
         of a rename cannot be moved, raises the error of that key.
         """
-        call, starter = acting.call, build_job_starter(self._keyring, acting)
+        call, starter = acting.call, build_job_caller_record(self._keyring, acting)
         await self._authorize_scope(scope, acting)
         key = call.idempotency_key("StartJob", scope.bucket, "", scope)
         for _ in range(_ATOMIC_ATTEMPTS if scope.kind == "rename" else 0):
             batch = await self._batches.plan_batch(scope, None, "", acting)
             if batch.skipped or (batch.until is None and not batch.allowed):
-                return await self._earlier_result_or_raise(scope, batch, acting, key)
+                return await self._replay_rename_result_or_raise(scope, batch, acting, key)
             if batch.until is not None:
                 break
-            command = RenamePrefix(scope, starter, batch.steps, call.object_owner_in(scope.to_bucket))
+            command = RenamePrefix(scope, starter, batch.steps, call.new_object_owner_in_bucket(scope.to_bucket))
             with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, call, key)).job
-        await self._authorize_start(scope, acting)
+        await self._authorize_job_preparation(scope, acting)
         if scope.kind != "rename":
             await self._check_prefix_has_keys(scope, call)
         if scope.kind != "restore":
@@ -106,13 +106,13 @@ class Jobs:
         new_bucket = await self._clone_bucket_command(scope, call) if scope.kind == "clone" else None
         return (await commit(self._meta, StartJob(scope, starter, new_bucket), call, key)).job
 
-    async def _earlier_result_or_raise(
+    async def _replay_rename_result_or_raise(
         self, scope: JobScope, batch: Batch, acting: CallWithContext, key: bytes | None
     ) -> BucketJob:
         """Return the result of an earlier attempt of this rename, which may be the reason why its keys cannot be moved
         now. If there was no earlier attempt, raise Refused."""
         if key is not None:
-            command = RenamePrefix(scope, build_job_starter(self._keyring, acting), ())
+            command = RenamePrefix(scope, build_job_caller_record(self._keyring, acting), ())
             # SourceChanged means that no result is stored under the idempotency key.
             with suppress_unavailable("SourceChanged"):
                 return (await commit(self._meta, command, acting.call, key)).job
@@ -122,7 +122,7 @@ class Jobs:
         raise Refused(first.code, f"nothing was moved, because {first.key[:200]!r} cannot be moved: {first.message}")
 
     async def _authorize_scope(self, scope: JobScope, acting: CallWithContext) -> None:
-        if (reason := invalid_scope(scope)) is not None:
+        if (reason := invalid_job_scope_reason(scope)) is not None:
             raise Refused("InvalidArgument", reason)
         if scope.kind == "clone":
             check_bucket_name(scope.to_bucket)
@@ -138,7 +138,7 @@ class Jobs:
             if not found.pairs and not found.unchanged and found.until is None:
                 raise _empty_prefix_error(scope)
 
-    async def _authorize_start(self, scope: JobScope, acting: CallWithContext) -> None:
+    async def _authorize_job_preparation(self, scope: JobScope, acting: CallWithContext) -> None:
         """Authorize what a job does before its first step: taking a snapshot, or blocking other writers."""
         if scope.takes_snapshot:
             await self._authorizer.require("trilith:CreateSnapshots", scope.bucket, "", *acting)
@@ -183,7 +183,9 @@ class Jobs:
         await self._meta.require_level(3, "a job")
         found = await read(self._meta, ListJobs(bucket, job_id), acting.call)
         return [
-            job for job in found.jobs if _is_started_by_caller(job, acting) or await self._may_list(job.scope, acting)
+            job
+            for job in found.jobs
+            if _is_started_by_caller(job, acting) or await self._may_list_job_keys(job.scope, acting)
         ]
 
     async def find(self, bucket: str, job_id: int, acting: CallWithContext) -> BucketJob:
@@ -209,10 +211,12 @@ class Jobs:
         job.skipped = jobs[0].skipped
         return job
 
-    async def _may_list(self, scope: JobScope, acting: CallWithContext) -> bool:
+    async def _may_list_job_keys(self, scope: JobScope, acting: CallWithContext) -> bool:
         quiet = CallWithContext(replace(acting.call, notes=RequestLogFields(), admitted={}, rows={}), acting.context)
         with suppress_refused("AccessDenied", "Unauthorized", "NoSuchBucket"):
-            await self.authorize_source(scope.bucket, scope.prefix, quiet, reads_snapshots=scope.point is not None)
+            await self.authorize_source_listing(
+                scope.bucket, scope.prefix, quiet, reads_snapshots=scope.point is not None
+            )
             return True
         return False
 
@@ -229,4 +233,4 @@ def _empty_prefix_error(scope: JobScope) -> Refused:
 
 
 def _is_started_by_caller(job: BucketJob, acting: CallWithContext) -> bool:
-    return job.starter.identity == starter_identity(acting.call.principal)
+    return job.starter.identity == job_caller_identity(acting.call.principal)

@@ -211,13 +211,15 @@ class _RuleValidator:
             raise self._rule_error("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
         if noncurrent is not None:
             action = "NoncurrentVersionExpiration"
-            self._check_positive("NoncurrentDays", action, noncurrent.noncurrent_days)
-            self._check_positive(
+            self._check_positive_integer("NoncurrentDays", action, noncurrent.noncurrent_days)
+            self._check_positive_integer(
                 "NewerNoncurrentVersions", action, noncurrent.newer_noncurrent_versions, NEWER_VERSIONS_MAX
             )
         if uploads is not None:
-            self._check_positive("DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation)
-            self._check_prefix_only("AbortIncompleteMultipartUpload")
+            self._check_positive_integer(
+                "DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation
+            )
+            self._check_filter_has_only_prefix("AbortIncompleteMultipartUpload")
 
     def _validate_expiration(self, expiration: Expiration) -> Expiration:
         date, days, markers = astuple(expiration)
@@ -226,9 +228,9 @@ class _RuleValidator:
             raise self._rule_error(
                 "MalformedXML", "Expiration needs exactly one of Days, Date and ExpiredObjectDeleteMarker"
             )
-        self._check_positive("Days", "Expiration", days)
+        self._check_positive_integer("Days", "Expiration", days)
         if markers:
-            self._check_prefix_only("ExpiredObjectDeleteMarker")
+            self._check_filter_has_only_prefix("ExpiredObjectDeleteMarker")
         return expiration if date is None else replace(expiration, date=self._normalize_date(date))
 
     def _validate_transition(self, transition: Transition) -> Transition:
@@ -246,25 +248,31 @@ class _RuleValidator:
             raise self._rule_error(
                 "InvalidRequest", "Found mixed 'Date' and 'Days' in Expiration and Transition actions"
             )
-        self._check_days("Days", "Transition", days)
-        self._check_order("Days", "Transition", days, expiration.days)
-        self._check_order("Date", "Transition", dates, parse_iso_ms(expiration.date) if expiration.date else None)
+        self._check_transition_days("Days", "Transition", days)
+        self._check_transition_order("Days", "Transition", days, expiration.days)
+        self._check_transition_order(
+            "Date", "Transition", dates, parse_iso_ms(expiration.date) if expiration.date else None
+        )
 
     def _check_noncurrent_transitions(self) -> None:
         action, transitions = "NoncurrentVersionTransition", self._rule.noncurrent_version_transitions
         expiration = self._rule.noncurrent_version_expiration or NoncurrentExpiration()
         for one in transitions:
-            self._check_positive("NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX)
+            self._check_positive_integer(
+                "NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX
+            )
         days = [(one.storage_class, one.noncurrent_days) for one in transitions]
-        self._check_days("NoncurrentDays", action, days)
-        self._check_order("NoncurrentDays", action, days, expiration.noncurrent_days)
+        self._check_transition_days("NoncurrentDays", action, days)
+        self._check_transition_order("NoncurrentDays", action, days, expiration.noncurrent_days)
 
-    def _check_days(self, name: str, action: str, moves: Sequence[tuple[str, int]]) -> None:
+    def _check_transition_days(self, name: str, action: str, moves: Sequence[tuple[str, int]]) -> None:
         if wrong := [days for _, days in moves if not 0 <= days <= _DAYS_MAX]:
             message = f"'{name}' for {action} action must be an integer from 0 to {_DAYS_MAX}, not {wrong[0]}"
             raise self._rule_error("InvalidArgument", message)
 
-    def _check_order(self, name: str, action: str, moves: Sequence[tuple[str, int]], end: int | None) -> None:
+    def _check_transition_order(
+        self, name: str, action: str, moves: Sequence[tuple[str, int]], end: int | None
+    ) -> None:
         """Check that transitions to colder storage classes come later, and that the expiration time `end` comes last.
 
         `moves` has the storage class and the time of each transition.
@@ -293,12 +301,12 @@ class _RuleValidator:
             )
         return iso_time(date_ms)
 
-    def _check_positive(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
+    def _check_positive_integer(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
         if count is not None and not 0 < count <= most:
             message = f"'{name}' for {action} action must be a positive integer of at most {most}, not {count}"
             raise self._rule_error("InvalidArgument", message)
 
-    def _check_prefix_only(self, action: str) -> None:
+    def _check_filter_has_only_prefix(self, action: str) -> None:
         scope = self._rule.scope
         if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
             what = "Tags" if scope.tags else "Object Size"

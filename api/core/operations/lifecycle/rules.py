@@ -18,7 +18,7 @@ from typing import NamedTuple
 from api.core.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.limits import KIB
-from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
+from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder_storage_class
 from metaraft.protocol.queries.lifecycle_filter import ALWAYS_MS, FILTER_CONDITIONS_MAX, FilterCondition
 
 TRANSITION_BYTES_MIN = 128 * KIB
@@ -96,7 +96,7 @@ class Rules:
             if rule.for_versions:
                 self._under[self.version_prefixes[bisect_right(self.version_prefixes, rule.prefix) - 1]].append(rule)
 
-    def listing_conditions(self, prefix: str, passed_ms: int) -> tuple[FilterCondition, ...]:
+    def listing_filters_for_due_keys(self, prefix: str, passed_ms: int) -> tuple[FilterCondition, ...]:
         """Return filter conditions for listing the keys under `prefix`, which is one of the `version_prefixes`.
 
         Every key with an action due at `passed_ms` meets at least one condition. If there are too many conditions, they
@@ -112,7 +112,7 @@ class Rules:
             if some
         )
 
-    def current_expiration(
+    def current_version_expiration(
         self, key: str, created_ms: int, size: int, tags: Mapping[str, str]
     ) -> ScheduledAction | None:
         """Return when a current version expires, or None if no rule expires it. The version must not be a delete
@@ -120,10 +120,10 @@ class Rules:
         return _earliest_action(
             ScheduledAction(due_ms, rule.id, rule.tags)
             for rule in self._matching_rules(key, size, tags)
-            if (due_ms := self._due_after_days(created_ms, rule.days) if rule.days else rule.date_ms) is not None
+            if (due_ms := self._due_time_after_days(created_ms, rule.days) if rule.days else rule.date_ms) is not None
         )
 
-    def noncurrent_expiration(
+    def noncurrent_version_expiration(
         self, key: str, since_ms: int, newer: int, size: int | None, tags: Mapping[str, str]
     ) -> ScheduledAction | None:
         """Return when a noncurrent version expires, or None if no rule expires it.
@@ -132,37 +132,37 @@ class Rules:
         a delete marker.
         """
         return _earliest_action(
-            self._schedule_noncurrent(rule, rule.noncurrent, since_ms)
+            self._schedule_noncurrent_action(rule, rule.noncurrent, since_ms)
             for rule in self._matching_rules(key, size, tags)
             if rule.noncurrent is not None and newer >= (rule.noncurrent.newer_noncurrent_versions or 0)
         )
 
-    def current_transitions(
+    def current_version_transitions(
         self, key: str, created_ms: int, size: int, tags: Mapping[str, str]
     ) -> Iterator[ScheduledAction]:
         """Yield the scheduled transitions of a current version. The version must not be a delete marker."""
         for rule in self._matching_rules(key, size, tags):
             for move, date_ms in rule.moves:
-                if self._is_large_enough(rule, size, move.storage_class):
-                    due_ms = date_ms if move.days is None else self._due_after_days(created_ms, move.days)
+                if self._is_large_enough_to_transition(rule, size, move.storage_class):
+                    due_ms = date_ms if move.days is None else self._due_time_after_days(created_ms, move.days)
                     yield ScheduledAction(due_ms, rule.id, rule.tags, 0, move.storage_class)
 
-    def noncurrent_transitions(
+    def noncurrent_version_transitions(
         self, key: str, since_ms: int, newer: int, size: int, tags: Mapping[str, str]
     ) -> Iterator[ScheduledAction]:
         """Yield the scheduled transitions of a noncurrent version that is not a delete marker. The arguments are the
-        same as for `noncurrent_expiration`."""
+        same as for `noncurrent_version_expiration`."""
         for rule in self._matching_rules(key, size, tags):
             for move in rule.noncurrent_moves:
                 kept = move.newer_noncurrent_versions or 0
-                if newer >= kept and self._is_large_enough(rule, size, move.storage_class):
-                    due_ms = self._due_after_days(since_ms, move.noncurrent_days)
+                if newer >= kept and self._is_large_enough_to_transition(rule, size, move.storage_class):
+                    due_ms = self._due_time_after_days(since_ms, move.noncurrent_days)
                     yield ScheduledAction(due_ms, rule.id, rule.tags, kept, move.storage_class)
 
-    def marker_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
+    def delete_marker_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
         """Return when a delete marker that is the only version of its key expires, or None if no rule expires it."""
         return _earliest_action(
-            ScheduledAction(self._due_after_days(created_ms, rule.days) if rule.days else 0, rule.id, {})
+            ScheduledAction(self._due_time_after_days(created_ms, rule.days) if rule.days else 0, rule.id, {})
             for rule in self._matching_rules(key, None, {})
             if rule.days or rule.markers
         )
@@ -170,7 +170,7 @@ class Rules:
     def upload_expiration(self, key: str, created_ms: int) -> ScheduledAction | None:
         """Return when a multipart upload is aborted, or None if no rule aborts it."""
         return _earliest_action(
-            ScheduledAction(self._due_after_days(created_ms, rule.upload_days), rule.id, {})
+            ScheduledAction(self._due_time_after_days(created_ms, rule.upload_days), rule.id, {})
             for rule in self._matching_rules(key, None, {})
             if rule.upload_days
         )
@@ -178,11 +178,11 @@ class Rules:
     def _listing_conditions_for_rule(self, rule: _CompiledRule, passed_ms: int) -> Iterator[FilterCondition]:
         def before_ms(days: int) -> int:
             """Return the time before which a version must have been created to be `days` days old. This is the inverse
-            of `_due_after_days`."""
+            of `_due_time_after_days`."""
             return max(-ALWAYS_MS, (passed_ms // self._day_ms - days) * self._day_ms)
 
         def size_threshold(storage_class: str = "") -> int:
-            if storage_class and not self._is_large_enough(rule, 0, storage_class):
+            if storage_class and not self._is_large_enough_to_transition(rule, 0, storage_class):
                 return TRANSITION_BYTES_MIN - 1
             return -1 if rule.above is None else rule.above
 
@@ -214,11 +214,13 @@ class Rules:
                 storage_class=name,
             )
 
-    def _schedule_noncurrent(self, rule: _CompiledRule, action: NoncurrentExpiration, since_ms: int) -> ScheduledAction:
-        due_ms = self._due_after_days(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
+    def _schedule_noncurrent_action(
+        self, rule: _CompiledRule, action: NoncurrentExpiration, since_ms: int
+    ) -> ScheduledAction:
+        due_ms = self._due_time_after_days(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
         return ScheduledAction(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
 
-    def _is_large_enough(self, rule: _CompiledRule, size: int, storage_class: str) -> bool:
+    def _is_large_enough_to_transition(self, rule: _CompiledRule, size: int, storage_class: str) -> bool:
         has_condition = rule.above is not None or rule.below is not None
         return size >= TRANSITION_BYTES_MIN or has_condition or storage_class in self._take_small
 
@@ -230,7 +232,7 @@ class Rules:
                 for tag in (None, *tags.items()):
                     yield from (rule for rule in by_tag.get(tag, ()) if rule.matches(size, tags))
 
-    def _due_after_days(self, since_ms: int, days: int) -> int:
+    def _due_time_after_days(self, since_ms: int, days: int) -> int:
         return (since_ms // self._day_ms + days + 1) * self._day_ms
 
 
@@ -239,7 +241,9 @@ def coldest_due_transition(
 ) -> ScheduledAction | None:
     """Return the transition to the coldest class that is due at `passed_ms` for a version in `storage_class`, or
     None."""
-    due = (one for one in moves if one.due_ms <= passed_ms and is_colder(one.storage_class, storage_class))
+    due = (
+        one for one in moves if one.due_ms <= passed_ms and is_colder_storage_class(one.storage_class, storage_class)
+    )
     return max(due, key=lambda one: COLDNESS[one.storage_class], default=None)
 
 

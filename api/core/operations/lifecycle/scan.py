@@ -72,7 +72,7 @@ class ScanStepResult(NamedTuple):
     locked: int = 0
 
 
-class _KeptVersions(msgspec.Struct, array_like=True):
+class _UnexpiredVersionsSummary(msgspec.Struct, array_like=True):
     """A summary of the versions of one key that the scan has examined and that do not expire: their count, and the
     attributes of the oldest."""
 
@@ -107,7 +107,7 @@ class _ScanPosition(msgspec.Struct, array_like=True):
     key: str = ""
     revision: int | None = None
     upload_id: bytes = b""
-    kept: _KeptVersions | None = None
+    kept: _UnexpiredVersionsSummary | None = None
     last_key: str = ""
 
 
@@ -122,7 +122,7 @@ async def scan_next_step(
     return await _LifecycleScanStep(read, bucket, rules, position, passed_ms, passed_ms - locks_late_ms).step()
 
 
-async def split_scan(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
+async def split_scan_into_key_ranges(read: QueryRunner, bucket: str, rules: Rules, cursor: bytes) -> tuple[bytes, ...]:
     """Split the remainder of a scan into up to `SCAN_RANGES_MAX` ranges of similar size, and return their cursors.
 
     The first range includes the remaining uploads. Needs feature level 6.
@@ -173,14 +173,14 @@ class _LifecycleScanStep:
         return ScanStepResult(self._due, self._rows + self._skipped, cursor, self._locked)
 
     @property
-    def _rows_left(self) -> int:
+    def _rows_left_in_step(self) -> int:
         return max(1, STEP_ROWS - self._rows)
 
     async def _examine_uploads(self, prefix: str) -> bool:
         """Apply the lifecycle rules to one page of multipart uploads. Return whether more rows follow under the
         prefix."""
         at = self._at
-        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left))
+        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._rows_left_in_step))
         for upload in page.uploads:
             at.key, at.upload_id = upload.key, upload.upload_id
             scheduled = self._rules.upload_expiration(upload.key, upload.created_ms)
@@ -195,9 +195,11 @@ class _LifecycleScanStep:
         """Apply the lifecycle rules to one page of object versions. Return whether more rows follow under the
         prefix."""
         at = self._at
-        query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._rows_left, with_details=True)
+        query = ListVersions(
+            self._bucket, prefix, "", at.key, at.revision, limit=self._rows_left_in_step, with_details=True
+        )
         row_filter = LifecycleFilter(
-            self._rules.listing_conditions(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS
+            self._rules.listing_filters_for_due_keys(prefix, self._passed_ms), SKIPPED_PER_ROW * STEP_ROWS
         )
         page = await self._read(msgspec.structs.replace(query, sieve=row_filter, last_key=at.last_key))
         for version in page.versions:
@@ -222,18 +224,22 @@ class _LifecycleScanStep:
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
             since_ms = kept.noncurrent_since_ms(version)
-            scheduled = self._rules.noncurrent_expiration(version.key, since_ms, kept.count - 1, size, version.tags)
-            if self._propose_if_due("noncurrent", scheduled, version, kept.revision):
+            scheduled = self._rules.noncurrent_version_expiration(
+                version.key, since_ms, kept.count - 1, size, version.tags
+            )
+            if self._propose_action_if_due("noncurrent", scheduled, version, kept.revision):
                 kept.latest_ms = max(kept.latest_ms, version.created_ms)
                 return
             if size is not None and self._rules.has_moves:
-                moves = self._rules.noncurrent_transitions(version.key, since_ms, kept.count - 1, size, version.tags)
+                moves = self._rules.noncurrent_version_transitions(
+                    version.key, since_ms, kept.count - 1, size, version.tags
+                )
                 move = coldest_due_transition(moves, version.storage_class, self._passed_ms)
-                self._propose_if_due("noncurrent", move, version, kept.revision)
+                self._propose_action_if_due("noncurrent", move, version, kept.revision)
         elif size is not None:
-            self._examine_current(version, versioning)
+            self._examine_current_version(version, versioning)
         count = 1 if kept is None else kept.count + 1
-        self._at.kept = _KeptVersions(
+        self._at.kept = _UnexpiredVersionsSummary(
             count,
             version.revision,
             version.created_ms,
@@ -243,27 +249,27 @@ class _LifecycleScanStep:
             version.arrived_ms,
         )
 
-    def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:
+    def _examine_current_version(self, version: ListedVersion, versioning: Versioning) -> None:
         facts = version.key, version.created_ms, version.size, version.tags
-        scheduled = self._rules.current_expiration(*facts)
+        scheduled = self._rules.current_version_expiration(*facts)
         is_removed = version.null and versioning != "enabled" and scheduled and scheduled.due_ms <= self._passed_ms
         if self._rules.has_moves and not is_removed:
             move = coldest_due_transition(
-                self._rules.current_transitions(*facts), version.storage_class, self._passed_ms
+                self._rules.current_version_transitions(*facts), version.storage_class, self._passed_ms
             )
-            self._propose_if_due("current", move, version)
-        self._propose_if_due("current", scheduled, version)
+            self._propose_action_if_due("current", move, version)
+        self._propose_action_if_due("current", scheduled, version)
 
     def _finish_key(self) -> None:
         at, kept = self._at, self._at.kept
         at.kept = None
         if kept is not None and kept.count == 1 and kept.is_marker:
-            scheduled = self._rules.marker_expiration(at.key, kept.created_ms)
+            scheduled = self._rules.delete_marker_expiration(at.key, kept.created_ms)
             if scheduled is not None and scheduled.due_ms <= self._passed_ms:
                 expiry = Expiry("marker", at.key, scheduled.due_ms, kept.revision)
                 self._due.append(DueAction(expiry, scheduled.rule_id, version_id=version_id_of(kept)))
 
-    def _propose_if_due(
+    def _propose_action_if_due(
         self, action: Action, scheduled: ScheduledAction | None, version: ListedVersion, successor: int = 0
     ) -> bool:
         """Add the expiration or transition to the scan's results if it is due and object lock does not prevent it.
@@ -272,7 +278,7 @@ class _LifecycleScanStep:
             return False
         # Object lock prevents neither a transition nor a new delete marker.
         removes = action == "noncurrent" and not scheduled.storage_class
-        if removes and _is_locked(version.lock, self._unlocked_ms):
+        if removes and _is_protected_by_object_lock(version.lock, self._unlocked_ms):
             self._locked += 1
             return False
         facts = version.revision, scheduled.tags, successor, scheduled.newer
@@ -281,7 +287,7 @@ class _LifecycleScanStep:
         return True
 
 
-def _is_locked(lock: Lock | None, passed_ms: int) -> bool:
+def _is_protected_by_object_lock(lock: Lock | None, passed_ms: int) -> bool:
     """Return whether a legal hold or a retention protects a version at `passed_ms`.
 
     The state machine checks locks itself. This check only keeps useless proposals out of the log and out of a plan.

@@ -60,14 +60,14 @@ class RulesCache:
         if lifecycle and lifecycle not in self._rules:
             found = await read(GetLifecycle(bucket))
             if (configuration := decode(found)) is not None:
-                if self._bytes > memory_budget.scaled_bytes(1 / 64, CACHE_BYTES_MAX, MIB):
+                if self._bytes > memory_budget.bytes_for_budget_share(1 / 64, CACHE_BYTES_MAX, MIB):
                     self._rules, self._bytes = {}, 0
                 self._rules[found.bucket.lifecycle] = Rules(configuration, self.day_ms)
                 self._bytes += len(found.rules or b"")
         return self._rules.get(lifecycle)
 
 
-async def due_scans(meta: MetaCalls, day_ms: int) -> LifecycleScansFound:
+async def list_due_lifecycle_scans(meta: MetaCalls, day_ms: int) -> LifecycleScansFound:
     """Return the lifecycle scans that are due, with all pages of `ListLifecycleScans` joined into one. Raises
     Unavailable."""
     pages = await meta.all_pages(ListLifecycleScans(day_ms)) or [LifecycleScansFound((), 0, LifecycleTotals(), 0, None)]

@@ -64,7 +64,7 @@ class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
 
 def build_access_report(rules: Rules, bucket: str) -> AccessReport:
     """Return the access mode of a bucket, and everything else that opens the bucket to everybody or to every user."""
-    mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
+    mode, others = split_policy_into_mode_and_rest(None if rules.policy is None else rules.policy.text, bucket)
     exposures = (
         () if rules.is_restricted_to_owner else (*_policy_exposures(rules, bucket), *_acl_exposures(rules, bucket))
     )
@@ -121,7 +121,7 @@ class _RawPolicy(msgspec.Struct, omit_defaults=True):
     dialect: str | None = msgspec.field(default=None, name="Dialect")
 
 
-def _mode_statement(mode: AccessMode, bucket: str) -> dict[str, object]:
+def _access_mode_statement(mode: AccessMode, bucket: str) -> dict[str, object]:
     """Return the policy statement that implements an access mode other than private."""
     statement: dict[str, object] = {
         "Sid": _SIDS[mode],
@@ -135,7 +135,7 @@ def _mode_statement(mode: AccessMode, bucket: str) -> dict[str, object]:
     return statement
 
 
-def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgspec.Raw]]:
+def split_policy_into_mode_and_rest(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgspec.Raw]]:
     """Split a valid policy into its access mode and its other statements."""
     if policy is None:
         return "private", []
@@ -155,11 +155,11 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
     return mode, others
 
 
-def policy_with_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
+def policy_with_access_mode(policy: str | None, bucket: str, mode: AccessMode) -> str | None:
     """Return the policy with its access mode replaced, or None if no statement is left."""
-    _, statements = split_policy(policy, bucket)
+    _, statements = split_policy_into_mode_and_rest(policy, bucket)
     if mode != "private":
-        statements.append(msgspec.Raw(msgspec.json.encode(_mode_statement(mode, bucket))))
+        statements.append(msgspec.Raw(msgspec.json.encode(_access_mode_statement(mode, bucket))))
     return _replace_statements(policy, statements)
 
 
@@ -171,11 +171,11 @@ def policy_with_public_folder(policy: str | None, bucket: str, folder: str, open
         raw for raw in written if _parse_folder_statement(raw, bucket) not in ((folder, "readable"), (folder, "listed"))
     ]
     kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
-    added = [msgspec.Raw(msgspec.json.encode(_folder_statement(bucket, folder, kind))) for kind in kinds]
+    added = [msgspec.Raw(msgspec.json.encode(_public_folder_statement(bucket, folder, kind))) for kind in kinds]
     return _replace_statements(policy, kept + added)
 
 
-def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
+def _public_folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
     pattern = re.sub(r"[*?$]", r"${\g<0>}", folder) + "*"
     everybody = {"Effect": "Allow", "Principal": "*"}
     if kind == "readable":
@@ -185,8 +185,8 @@ def _folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, obj
 
 
 def _parse_folder_statement(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
-    """Return the folder that a statement makes public, and in which way. Returns None if `_folder_statement` did not
-    generate the statement."""
+    """Return the folder that a statement makes public, and in which way. Returns None if `_public_folder_statement` did
+    not generate the statement."""
     kind: Openness = "listed"
     match found := msgspec.json.decode(statement):
         case {"Condition": {"StringLike": {"s3:prefix": str(pattern)}}}:
@@ -196,7 +196,9 @@ def _parse_folder_statement(statement: msgspec.Raw, bucket: str) -> tuple[str, O
         case _:
             pattern = "*"
     folder = re.sub(r"\$\{([*?$])\}", r"\1", pattern[:-1])
-    return (folder, kind) if folder[-1:] in ("", "/") and found == _folder_statement(bucket, folder, kind) else None
+    return (
+        (folder, kind) if folder[-1:] in ("", "/") and found == _public_folder_statement(bucket, folder, kind) else None
+    )
 
 
 def _replace_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:
@@ -213,7 +215,7 @@ def _raw_statements(document: _RawPolicy) -> list[msgspec.Raw]:
 
 def _parse_mode_statement(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
     found = msgspec.json.decode(statement)
-    return next((mode for mode in _SIDS if found == _mode_statement(mode, bucket)), None)
+    return next((mode for mode in _SIDS if found == _access_mode_statement(mode, bucket)), None)
 
 
 def _find_minio_statements(

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from api.core.access.call import Call
 from api.core.access.identities import unique_entity_id
 from api.core.access.policies.document import Policy
-from api.core.access.policies.principals import is_reusable_name
+from api.core.access.policies.principals import is_reusable_principal_name
 from api.core.access.principal import account_id
 from api.core.operations.commits import read
 from cluster.errors import Refused, suppress_refused
@@ -31,16 +31,16 @@ class Accounts:
         """Return whether an account with this canonical id exists."""
         if canonical_id == self.root:
             return True
-        found = await self._read_or_none(GetUser(canonical_id), call)
+        found = await self._run_query_or_none(GetUser(canonical_id), call)
         return found is not None and not found.user.account
 
     async def find_by_email(self, email: str, call: Call) -> str | None:
         """Return the canonical id of the account of the user with this email address, or None if there is no such
         user."""
-        found = await self._read_or_none(GetUser(email=email), call)
+        found = await self._run_query_or_none(GetUser(email=email), call)
         return None if found is None else found.user.account_id
 
-    async def bind_policy(self, policy: Policy, call: Call) -> Policy:
+    async def bind_policy_to_principal_ids(self, policy: Policy, call: Call) -> Policy:
         """Bind a policy to the users and roles that currently have the names of its principals, so that later owners of
         those names gain nothing.
 
@@ -57,8 +57,8 @@ class Accounts:
             number = wanted.get(name, "")
             if name.startswith("CanonicalUser:"):
                 found = await self.exists(name.partition(":")[2], call)
-            elif number in accounts and is_reusable_name(name):
-                entity = await self._find_by_arn(accounts[number], name, call)
+            elif number in accounts and is_reusable_principal_name(name):
+                entity = await self._find_principal_by_arn(accounts[number], name, call)
                 found = entity is not None
                 if entity is not None:
                     incarnations[name] = unique_entity_id(entity)
@@ -66,9 +66,9 @@ class Accounts:
                 found = not number or number in accounts
             if not found:
                 raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {name[:200]!r}")
-        return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
+        return policy.bind(tuple(incarnations[name] for name in policy.user_and_role_names))
 
-    async def _find_by_arn(self, account: str, arn: str, call: Call) -> User | Role | None:
+    async def _find_principal_by_arn(self, account: str, arn: str, call: Call) -> User | Role | None:
         """Return the user or role that an ARN refers to, or None if the account does not have it."""
         kind, _, path = arn.split(":", 5)[5].partition("/")
         if kind == "assumed-role":
@@ -78,10 +78,10 @@ class Accounts:
         return found if found is not None and found.path[1:] + found.name == path else None
 
     async def _find_entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
-        found = await self._read_or_none(GetEntity(Entity(kind, account, name)), call)
+        found = await self._run_query_or_none(GetEntity(Entity(kind, account, name)), call)
         return None if found is None else found.user or found.role
 
-    async def _read_or_none[A](self, query: Query[A], call: Call) -> A | None:
+    async def _run_query_or_none[A](self, query: Query[A], call: Call) -> A | None:
         with suppress_refused("NoSuchUser", "NoSuchEntity"):
             return await read(self.meta, query, call)
         return None

@@ -21,7 +21,7 @@ from api.core.access.identities import (
     stored_policy_document,
 )
 from api.core.access.new_policies import parse_new_policy
-from api.core.access.policies.acl import accepts_acl
+from api.core.access.policies.acl import ownership_allows_acl
 from api.core.access.policies.decision import Bucket as Rules
 from api.core.access.policies.decision import decide
 from api.core.access.policies.document import Policy, parse
@@ -34,7 +34,7 @@ from api.core.operations.permissions.access_modes import (
     AccessReport,
     Openness,
     build_access_report,
-    policy_with_mode,
+    policy_with_access_mode,
     policy_with_public_folder,
 )
 from api.core.operations.permissions.accounts import Accounts
@@ -74,7 +74,7 @@ class BucketAccess:
     def initial_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
         """Return the access settings of a new bucket that differ from the defaults. `ownership` is the object ownership
         that the client requested."""
-        return settings_with_acls(ownership) if self.new_with_acls else {}
+        return settings_that_enable_acls(ownership) if self.new_with_acls else {}
 
     async def rules(self, bucket: str, call: Call) -> Rules:
         """Return the current access rules of a bucket. Raises Refused (NoSuchBucket)."""
@@ -102,7 +102,7 @@ class BucketAccess:
     ) -> None:
         """Replace a bucket's policy. Raises Refused (LevelTooLow), and the errors of `check_policy`."""
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
-        stored = encode_stored_policy(_document_to_store(document, policy).decode(), policy.incarnations)
+        stored = encode_stored_policy(_policy_document_to_store(document, policy).decode(), policy.incarnations)
         await self._store_setting(bucket, BUCKET_POLICY, stored.encode(), call)
 
     async def check_policy(
@@ -115,7 +115,7 @@ class BucketAccess:
         """
         # This read refreshes the bucket's cached access rules, because no commit follows that would detect stale rules.
         await self.buckets.find(bucket, call)
-        policy = await self.accounts.bind_policy(
+        policy = await self.accounts.bind_policy_to_principal_ids(
             await parse_new_policy(self.accounts.meta, document, "bucket", bucket), call
         )
 
@@ -139,15 +139,15 @@ class BucketAccess:
         """Return the access mode of a bucket, and whatever else makes the bucket public."""
         return build_access_report(await self.rules(bucket, call), bucket)
 
-    async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
+    async def set_access_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
         the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
         return await self._edit_policy(
-            bucket, partial(policy_with_mode, bucket=bucket, mode=mode), call, opens=mode != "private"
+            bucket, partial(policy_with_access_mode, bucket=bucket, mode=mode), call, opens=mode != "private"
         )
 
     async def set_folder_access(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
-        """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_mode`."""
+        """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_access_mode`."""
         edit = partial(policy_with_public_folder, bucket=bucket, folder=folder, openness=openness)
         return await self._edit_policy(bucket, edit, call, opens=openness is not None)
 
@@ -197,7 +197,7 @@ class BucketAccess:
         the bucket's ACL would lose its effect; LevelTooLow)."""
 
         def accept(rules: Rules) -> None:
-            if ownership == "BucketOwnerEnforced" != rules.ownership and not accepts_acl(
+            if ownership == "BucketOwnerEnforced" != rules.ownership and not ownership_allows_acl(
                 ownership, rules.owner, rules.acl
             ):
                 message = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
@@ -236,7 +236,7 @@ class BucketAccess:
         await self.buckets.set_setting(bucket, setting, value, call)
 
 
-def settings_with_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
+def settings_that_enable_acls(ownership: Ownership | None = None) -> dict[str, bytes]:
     """Return the initial settings of a bucket that accepts ACLs."""
     return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED_SETTING}
 
@@ -247,7 +247,7 @@ def check_acl_allowed(rules: Rules, acl: Acl) -> None:
     Raises Refused: AccessControlListNotSupported if the bucket has ACLs turned off and `acl` is not just the owner's
     own; AccessDenied if `acl` is public and the bucket blocks public ACLs.
     """
-    if not accepts_acl(rules.ownership, rules.owner, acl):
+    if not ownership_allows_acl(rules.ownership, rules.owner, acl):
         message = (
             "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)."
             f" PutBucketOwnershipControls changes that. {ENABLE_ACLS_HINT}"
@@ -279,7 +279,7 @@ def _encode_stored_policy(policy: Policy | None) -> str | None:
     return None if policy is None else encode_stored_policy(policy.text, policy.incarnations)
 
 
-def _document_to_store(document: bytes, policy: Policy) -> bytes:
+def _policy_document_to_store(document: bytes, policy: Policy) -> bytes:
     """Return the policy document as it was sent, but without a byte-order mark, which JSON parsers refuse.
 
     Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.

@@ -63,7 +63,7 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     def is_folder(self) -> bool:
         return self.key[-1:] in ("", "/")
 
-    def covers(self, key: str) -> bool:
+    def covers_key(self, key: str) -> bool:
         """Return whether a key is the link's object, or is in the link's folder."""
         return key.startswith(self.key) if self.is_folder else key == self.key
 
@@ -116,10 +116,10 @@ class Links:
             )
         # The link's random seed is derived from the idempotency key, so that a retry gets the same link.
         seed = call.idempotency_key("CreateLink", bucket, key, (version, lifetime_s)) or os.urandom(16)
-        owner = self._access_key_of(principal), principal.caller.arn
+        owner = self._access_key_of_principal(principal), principal.caller.arn
         link = Link(seed[:6].hex(), key, version, *owner, now_s, lifetime_s and now_s + lifetime_s, seed[6:])
-        await self._require_readable(bucket, link, call, context)
-        stored = await self._read_all(bucket, call)
+        await self._require_link_target_readable(bucket, link, call, context)
+        stored = await self._read_all_links(bucket, call)
         if (earlier := next((one for one in stored if one.id == link.id), None)) is not None:
             return earlier
         if sum(one.owner == link.owner for one in stored) < LINKS_PER_USER_MAX:
@@ -132,7 +132,7 @@ class Links:
         )
         raise Refused("TooManyLinks", message)
 
-    async def _require_readable(self, bucket: str, link: Link, call: Call, context: Context) -> None:
+    async def _require_link_target_readable(self, bucket: str, link: Link, call: Call, context: Context) -> None:
         if link.is_folder:
             if link.version is not None:
                 raise Refused("InvalidArgument", "a link to a folder cannot specify a version")
@@ -151,23 +151,27 @@ class Links:
             await self.authorizer.hide_missing_object(error, bucket, name.key, call, context)
             raise
 
-    async def list_visible(self, bucket: str, call: Call, context: Context) -> list[Link]:
+    async def list_links_visible_to_caller(self, bucket: str, call: Call, context: Context) -> list[Link]:
         """Return the caller's unexpired links, oldest first. A caller who may change the bucket's policy gets the links
         of all users."""
         is_manager = await self.authorizer.allows("s3:PutBucketPolicy", ObjectName(bucket, ""), call, context)
-        found = [one for one in await self._read_all(bucket, call) if is_manager or self._owns(call.principal, one)]
+        found = [
+            one
+            for one in await self._read_all_links(bucket, call)
+            if is_manager or self._principal_owns_link(call.principal, one)
+        ]
         return sorted(found, key=lambda one: (one.created_s, one.id))
 
     async def revoke(self, bucket: str, link_id: str, call: Call, context: Context) -> None:
         """Revoke a link that is visible to the caller. Raises Refused (NoSuchLink) if there is no such link."""
-        if not any(one.id == link_id for one in await self.list_visible(bucket, call, context)):
+        if not any(one.id == link_id for one in await self.list_links_visible_to_caller(bucket, call, context)):
             raise Refused("NoSuchLink", f"you have no link {link_id[:12]!r} in the bucket {bucket!r}")
         await self._replace_link(bucket, link_id, (), call)
 
-    def path_for_creator(self, bucket: str, link: Link, principal: Principal) -> str | None:
+    def url_path_if_link_creator(self, bucket: str, link: Link, principal: Principal) -> str | None:
         """Return the path and query of a link's URL, or None unless the principal's access key created the link. Only
         that key can compute the token."""
-        is_own = principal.session is None and link.access_key == self._access_key_of(principal)
+        is_own = principal.session is None and link.access_key == self._access_key_of_principal(principal)
         return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
 
     async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
@@ -178,7 +182,7 @@ class Links:
         stored: tuple[Link, ...] = ()
         with suppress_refused("NoSuchBucket"):
             stored = await _SHARDS[token[0]].get(self.operations.buckets, bucket, call) or ()
-        if (link := next((one for one in self._drop_expired(stored) if one.id == parsed[1]), None)) is None:
+        if (link := next((one for one in self._drop_expired_links(stored) if one.id == parsed[1]), None)) is None:
             return None
         known = await self.keyring.verify_secret(
             link.access_key,
@@ -188,31 +192,31 @@ class Links:
         )
         return None if known is None else (link, known.principal)
 
-    def _access_key_of(self, principal: Principal) -> str:
+    def _access_key_of_principal(self, principal: Principal) -> str:
         return principal.access_key or self.keyring.root_key
 
-    def _owns(self, principal: Principal, link: Link) -> bool:
+    def _principal_owns_link(self, principal: Principal, link: Link) -> bool:
         """Return whether a link belongs to the principal. An access key with its own policy does not own the links of
         its user's other keys."""
         if principal.kind == "anonymous" or principal.session is not None:
             return False
         caller = principal.caller
-        return link.access_key == self._access_key_of(principal) or (
+        return link.access_key == self._access_key_of_principal(principal) or (
             link.owner == caller.arn and caller.key_policy is None
         )
 
-    def _drop_expired(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
+    def _drop_expired_links(self, links: tuple[Link, ...]) -> tuple[Link, ...]:
         return tuple(one for one in links if not 0 < one.expires_s <= self.now())
 
-    async def _read_all(self, bucket: str, call: Call) -> list[Link]:
+    async def _read_all_links(self, bucket: str, call: Call) -> list[Link]:
         shards = [await shard.get(self.operations.buckets, bucket, call) for shard in _SHARDS.values()]
-        return [link for shard in shards for link in self._drop_expired(shard or ())]
+        return [link for shard in shards for link in self._drop_expired_links(shard or ())]
 
     async def _replace_link(self, bucket: str, link_id: str, new: tuple[Link, ...], call: Call) -> None:
         """Replace the link with this id by the links in `new`, and drop the expired links from the same bucket
         setting."""
 
         def with_link_replaced(before: tuple[Link, ...] | None) -> tuple[Link, ...] | None:
-            return (*(one for one in self._drop_expired(before or ()) if one.id != link_id), *new) or None
+            return (*(one for one in self._drop_expired_links(before or ()) if one.id != link_id), *new) or None
 
         await _SHARDS[link_id[0]].update(self.operations.buckets, bucket, with_link_replaced, call, (link_id, len(new)))

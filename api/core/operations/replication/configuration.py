@@ -171,7 +171,7 @@ def parse(document: dict[str, object]) -> Configuration:
         )
     rules = []
     for number, rule in enumerate(given.rules, 1):
-        if (fault := _filter_error(rule) or _options_error(rule)) is not None:
+        if (fault := _filter_validation_error(rule) or _options_validation_error(rule)) is not None:
             name = f"Rule {number} ({rule.id[:80]!r})" if rule.id else f"Rule {number}"
             raise Refused(fault[0], f"{name}: {fault[1]}")
         rules.append(replace(rule, id=rule.id or blake3(msgspec.msgpack.encode((number, rule))).hexdigest(8)))
@@ -201,7 +201,7 @@ def default_replication_rule_id(target: str, prefix: str) -> str:
     return f"{target}/{prefix}"[:ID_CHARACTERS_MAX] if prefix else target
 
 
-def make_switch(is_on: bool) -> Switch:
+def make_feature_switch(is_on: bool) -> Switch:
     return Switch("Enabled" if is_on else "Disabled")
 
 
@@ -209,7 +209,7 @@ def _is_enabled(switch: Switch | ReplicationTime | None) -> bool:
     return switch is not None and switch.status == "Enabled"
 
 
-def _filter_error(rule: Rule) -> tuple[str, str] | None:
+def _filter_validation_error(rule: Rule) -> tuple[str, str] | None:
     """Validate the filter of a rule. Return the error code and message, or None if the filter is valid."""
     scope = rule.scope
     if (rule.prefix is None) == (rule.filter is None):
@@ -231,7 +231,7 @@ def _filter_error(rule: Rule) -> tuple[str, str] | None:
     return None
 
 
-def _options_error(rule: Rule) -> tuple[str, str] | None:
+def _options_validation_error(rule: Rule) -> tuple[str, str] | None:
     """Validate the id, priority, destination and options of a rule. Return the error code and message, or None if they
     are valid."""
     if len(rule.id) > ID_CHARACTERS_MAX:

@@ -86,14 +86,14 @@ class LinkState(msgspec.Struct, frozen=True):
         return [*phrases, plural(self.differences, "difference")] if self.differences else phrases
 
 
-def link_states(found: LinksFound) -> list[LinkState]:
+def replication_link_states(found: LinksFound) -> list[LinkState]:
     """Return the replication state of each pair of bucket and target that a rule still uses, sorted by bucket and
     target."""
-    states = [link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
+    states = [replication_link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
     return sorted(states, key=lambda state: (state.bucket, state.target))
 
 
-def link_state(link: Link, since_ms: int | None) -> LinkState:
+def replication_link_state(link: Link, since_ms: int | None) -> LinkState:
     """Return the state of the replication of one bucket to one target. `since_ms` is the time since which its oldest
     pending version has been waiting."""
     return LinkState(
@@ -129,7 +129,7 @@ def _verification_state(one: Verification) -> VerificationState:
     )
 
 
-async def read_links(meta: MetaCalls) -> LinksFound:
+async def read_replication_progress(meta: MetaCalls) -> LinksFound:
     """Return the replication progress of every bucket to each of its targets. Raises Unavailable if the metadata cannot
     be read."""
     return await meta.read_or_default(ListLinks(), LinksFound(()))

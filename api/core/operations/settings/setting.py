@@ -22,7 +22,7 @@ class Setting[T]:
     async def get(self, buckets: Buckets, bucket: str, call: Call) -> T | None:
         """Return the setting's value, or None if it is not set. Raises Refused (NoSuchBucket), Corrupt
         (UnreadableSetting)."""
-        return self._decode_stored(bucket, (await buckets.get_setting(bucket, self._name, call)).value)
+        return self._decode_stored_value(bucket, (await buckets.get_setting(bucket, self._name, call)).value)
 
     async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
         """Set the value; None removes it. Raises Refused (NoSuchBucket, BadSetting)."""
@@ -38,11 +38,11 @@ class Setting[T]:
         """
         while True:  # the call's deadline ends this loop
             before = (await buckets.get_setting(bucket, self._name, call)).value
-            after = _encode_value(modify(self._decode_stored(bucket, before)))
+            after = _encode_value(modify(self._decode_stored_value(bucket, before)))
             with suppress_unavailable("SettingChanged"):
                 return await buckets.replace_setting(bucket, self._name, before, after, call, change)
 
-    def _decode_stored(self, bucket: str, stored: bytes | None) -> T | None:
+    def _decode_stored_value(self, bucket: str, stored: bytes | None) -> T | None:
         try:
             return None if stored is None else self._decode(stored)
         except UNDECODABLE as error:

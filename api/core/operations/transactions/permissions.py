@@ -88,11 +88,11 @@ class StepAuthorizer:
                 step.source, step.name, call, self._step_context({}), source.description.tags
             )
 
-    async def hide_missing(self, error: Refused, source: ObjectName, call: Call) -> None:
+    async def hide_missing_source_if_unlistable(self, error: Refused, source: ObjectName, call: Call) -> None:
         """Raise an access error in place of a missing-object error if the caller may not list the source's key."""
         await self.authorizer.hide_missing_object(error, source.bucket, source.key, call, self._step_context({}))
 
-    async def may_bypass(self, name: ObjectName, call: Call) -> bool:
+    async def may_bypass_governance_retention(self, name: ObjectName, call: Call) -> bool:
         """Return whether the caller may bypass a retention in GOVERNANCE mode."""
         return await may_bypass_governance(self.authorizer, name, call, self._step_context({}))
 

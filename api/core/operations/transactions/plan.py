@@ -10,8 +10,8 @@ import trio
 from api.core.access.call import Call
 from api.core.data.writer import StoredBody
 from api.core.encryption.choice import EncryptionChoice, resolve_encryption
-from api.core.kms.object_keys import NewKey
-from api.core.operations.copies import may_share_chunks
+from api.core.kms.object_keys import NewObjectKey
+from api.core.operations.copies import copy_may_share_source_chunks
 from api.core.operations.object_reads import check_not_archived, open_as_stream
 from api.core.operations.operations import Operations
 from api.core.operations.put_command import build_put_command, store_object_body
@@ -98,22 +98,22 @@ class TransactionPlan:
                 await self._plan_write(number, step, replace(new, encryption=choice), content, call)
                 return None
             case Complete(upload_id=upload_id, parts=parts):
-                self.sources.record_completed(name)
-                return await self.operations.uploads.build_completion(name, upload_id, parts, condition, call)
+                self.sources.record_upload_completed(name)
+                return await self.operations.uploads.build_completion_command(name, upload_id, parts, condition, call)
             case Copy():
                 return await self._plan_copy(number, step, await self._find_source(step, call), call)
             case Rename():
                 return await self._plan_rename(step, await self._find_source(step, call), call)
             case Delete():
-                bypass = step.bypass and await self.step_authorizer.may_bypass(name, call)
-                self.sources.record_deleted(name)
+                bypass = step.bypass and await self.step_authorizer.may_bypass_governance_retention(name, call)
+                self.sources.record_object_deleted(name)
                 return DeleteObject(name.bucket, name.key, condition, name.which, call.principal.name, bypass)
             case Tag(tags=tags):
-                self.sources.require_unambiguous(name)
-                self.sources.record_tagged(name, tags)
+                self.sources.require_unambiguous_version(name)
+                self.sources.record_object_tagged(name, tags)
                 return SetTags(name.bucket, name.key, tags, name.which, condition)
             case Check():
-                self.sources.require_unambiguous(name)
+                self.sources.require_unambiguous_version(name)
                 return CheckObject(name.bucket, name.key, condition, name.which)
 
     async def _resolve_encryption(
@@ -125,7 +125,7 @@ class TransactionPlan:
         try:
             source = await self.sources.find(step.source, call)
         except Refused as error:
-            await self.step_authorizer.hide_missing(error, step.source, call)
+            await self.step_authorizer.hide_missing_source_if_unlistable(error, step.source, call)
             raise
         await self.step_authorizer.authorize_source(step, source.properties, call)
         return source
@@ -133,8 +133,8 @@ class TransactionPlan:
     async def _plan_rename(self, step: Rename, source: PredictedSource, call: Call) -> RenameObject:
         bucket, old, new = step.name.bucket, step.source.key, step.name.key
         await self.operations.keys.authorize_rename(source.properties.encryption, (bucket, old), (bucket, new), call)
-        self.sources.record_deleted(step.source)
-        self.sources.record_written(step.name, source.properties, source.content)
+        self.sources.record_object_deleted(step.source)
+        self.sources.record_object_written(step.name, source.properties, source.content)
         owner = call.principal.name
         return RenameObject(bucket, old, new, step.source_condition, step.condition, source.revision, owner)
 
@@ -149,7 +149,7 @@ class TransactionPlan:
         content = await self._open_source_content(source, call)
         shares, encryption = choice is None and source.properties.encryption is None, None
         if choice is not None and source.revision is not None and isinstance(content, UnlockedVersion):
-            shares = may_share_chunks(content.found.version, None, choice, None)
+            shares = copy_may_share_source_chunks(content.found.version, None, choice, None)
             if shares:
                 encryption = await self.operations.keys.encryption_for_shared_copy(
                     content.found.version, content.key, choice, (name.bucket, name.key), call
@@ -159,14 +159,14 @@ class TransactionPlan:
             self._copies[number] = check
             await self._plan_write(number, step, new, content, call)
             return None
-        self.sources.record_written(name, new, source.content)
+        self.sources.record_object_written(name, new, source.content)
         metadata = described.content_type, described.headers, described.user_metadata
         return CopyObject(
             source_bucket=old.bucket,
             source_key=old.key,
             bucket=name.bucket,
             key=name.key,
-            owner=call.object_owner_in(name.bucket),
+            owner=call.new_object_owner_in_bucket(name.bucket),
             source_condition=step.source_condition,
             condition=step.condition,
             replace=None if changes.metadata is None else metadata,
@@ -191,11 +191,17 @@ class TransactionPlan:
         key = None
         if new.encryption is not None:
             key = await self.operations.keys.create_key(new.encryption, (name.bucket, name.key), call)
-        self.sources.record_written(name, new, content if isinstance(content, bytes) else content.found)
+        self.sources.record_object_written(name, new, content if isinstance(content, bytes) else content.found)
         self._stores[number] = partial(self._store_body, number, step, new, key, content, call)
 
     async def _store_body(
-        self, number: int, step: Step, new: NewObject, key: NewKey | None, content: UnlockedVersion | bytes, call: Call
+        self,
+        number: int,
+        step: Step,
+        new: NewObject,
+        key: NewObjectKey | None,
+        content: UnlockedVersion | bytes,
+        call: Call,
     ) -> None:
         operations, expected = self.operations, ExpectedDigests()
         call = operations.commits.with_new_deadline(call)  # storing the earlier bodies may have taken a long time

@@ -39,7 +39,7 @@ class SourceTracker:
     async def find(self, name: ObjectName, call: Call) -> PredictedSource:
         """Return the source object as the next step will find it. Raises Refused (NoSuchBucket, NoSuchKey,
         NoSuchVersion, InvalidRequest)."""
-        self.require_unambiguous(name)
+        self.require_unambiguous_version(name)
         found = self._written[name] if name in self._written else await self._read_stored_source(name, call)
         if isinstance(found, Refused):
             raise found
@@ -48,7 +48,7 @@ class SourceTracker:
         description = replace(found.properties.description, tags=self._tags[name])
         return replace(found, properties=replace(found.properties, description=description))
 
-    def require_unambiguous(self, name: ObjectName) -> None:
+    def require_unambiguous_version(self, name: ObjectName) -> None:
         """Check that no earlier step changes the same key with a version id while this step has none, or vice versa.
 
         Raises Refused (InvalidRequest) otherwise, because both steps might refer to the same version.
@@ -61,11 +61,11 @@ class SourceTracker:
                 )
                 raise Refused("InvalidRequest", message)
 
-    def record_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
-        self._record_outcome(name, PredictedSource(properties, content))
+    def record_object_written(self, name: ObjectName, properties: NewObject, content: ObjectFound | bytes) -> None:
+        self._record_predicted_object(name, PredictedSource(properties, content))
 
-    def record_completed(self, name: ObjectName) -> None:
-        self._record_outcome(
+    def record_upload_completed(self, name: ObjectName) -> None:
+        self._record_predicted_object(
             name,
             Refused(
                 "InvalidRequest",
@@ -73,14 +73,16 @@ class SourceTracker:
             ),
         )
 
-    def record_deleted(self, name: ObjectName) -> None:
+    def record_object_deleted(self, name: ObjectName) -> None:
         code = "NoSuchKey" if name.which is None else "NoSuchVersion"
-        self._record_outcome(name, Refused(code, f"an earlier operation deletes or renames {name.key[:200]!r}"))
+        self._record_predicted_object(
+            name, Refused(code, f"an earlier operation deletes or renames {name.key[:200]!r}")
+        )
 
-    def record_tagged(self, name: ObjectName, tags: dict[str, str]) -> None:
+    def record_object_tagged(self, name: ObjectName, tags: dict[str, str]) -> None:
         self._tags[name] = tags
 
-    def _record_outcome(self, name: ObjectName, outcome: PredictedSource | Refused) -> None:
+    def _record_predicted_object(self, name: ObjectName, outcome: PredictedSource | Refused) -> None:
         self._written[name] = outcome
         self._tags.pop(name, None)
 

@@ -69,11 +69,11 @@ class Transactions:
                 call
             )
         except Refused as error:
-            _check_same_request(request, (error.detail or {}).get("request", request))
+            _check_token_matches_request(request, (error.detail or {}).get("request", request))
             if error.code == "PreconditionFailed":
                 raise add_failed_condition_header(error) from None
             raise
-        _check_same_request(request, done.request)
+        _check_token_matches_request(request, done.request)
         return done
 
 
@@ -91,24 +91,24 @@ class _TransactionRun:
 
     async def execute(self, call: Call) -> TransactionDone:
         try:
-            await self._authorize(call)
+            await self._authorize_steps(call)
             return await self._plan_and_commit(call)
         except Refused as error:
             is_of_commit = "request" in (error.detail or {})
-            if not is_of_commit and (earlier := await self._earlier_result(call)) is not None:
+            if not is_of_commit and (earlier := await self._result_of_earlier_request(call)) is not None:
                 return earlier
             if failed_step_number(error) is None and error.code in ("AccessDenied", "NoSuchBucket"):
                 # An access rule changed before the commit; authorize again to find the transaction step that is denied.
-                await self._authorize(call)
+                await self._authorize_steps(call)
             raise
 
-    async def _authorize(self, call: Call) -> None:
+    async def _authorize_steps(self, call: Call) -> None:
         for number, step in enumerate(self.steps):
-            with self._in_step(number, call):
+            with self._attribute_block_to_step(number, call):
                 await self.step_authorizer.authorize(step, call)
 
     @contextmanager
-    def _in_step(self, number: int, call: Call) -> Iterator[None]:
+    def _attribute_block_to_step(self, number: int, call: Call) -> Iterator[None]:
         """Attribute the authorization decisions and errors in the block to the step with this number."""
         own, call.notes = call.notes, self.notes[number]
         try:
@@ -138,11 +138,11 @@ class _TransactionRun:
                 is_replaced = error.code == "NoSuchBucket" and admitted != call.admitted
                 if not (is_replaced or error.code in _REPLAN_ERRORS) or commits.is_past_deadline(call):
                     raise
-                operations.buckets.invalidate(self.steps[number].name.bucket)
+                operations.buckets.invalidate_cached_bucket(self.steps[number].name.bucket)
 
     async def _build_plan(self, plan: TransactionPlan, call: Call) -> None:
         for number, step in enumerate(self.steps):
-            with self._in_step(number, call):
+            with self._attribute_block_to_step(number, call):
                 await plan.add(number, step, call)
         await plan.store()
 
@@ -156,13 +156,13 @@ class _TransactionRun:
                 if error.code != "PutAgain" or commits.is_past_deadline(call):
                     raise
                 for stored in plan.stored.values():
-                    await stored.renew_after_refusal()
+                    await stored.renew_chunks_after_refused_commit()
             else:
                 for stored in plan.stored.values():
                     stored.mark_committed()
                 return done
 
-    async def _earlier_result(self, call: Call) -> TransactionDone | None:
+    async def _result_of_earlier_request(self, call: Call) -> TransactionDone | None:
         """Return the result of an earlier request with the same idempotency key, or None. If that request was refused,
         raise its error.
 
@@ -179,7 +179,7 @@ class _TransactionRun:
         return None
 
 
-def _check_same_request(request: str, first: str) -> None:
+def _check_token_matches_request(request: str, first: str) -> None:
     if request != first:
         raise Refused(
             "IdempotencyParameterMismatch",

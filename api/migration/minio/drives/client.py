@@ -66,7 +66,7 @@ class DriveClient(DirectClient):
         if self._listings and not prefix:
             for one in self._listings.get(bucket):
                 is_whole = one.etag or one.marker or one.damage
-                yield from [one] if is_whole else self._list_version_again(bucket, one)
+                yield from [one] if is_whole else self._relist_version_from_drives(bucket, one)
             return
         drives = self._volume.drives
         for key in [drives.read_key(bucket, prefix)] if prefix else drives.walk_keys(bucket):
@@ -109,7 +109,7 @@ class DriveClient(DirectClient):
         result."""
         return self._cached_reader(bucket, version.key, version.version_id).switch_to_stricter_shard_check()
 
-    def _list_version_again(self, bucket: str, version: Version) -> list[Version]:
+    def _relist_version_from_drives(self, bucket: str, version: Version) -> list[Version]:
         return [one for one in self.versions(bucket, version.key) if one.version_id == version.version_id]
 
     def _make_listing_entry(self, bucket: str, key: str, stored: StoredVersion) -> Version:
@@ -173,7 +173,9 @@ class _VersionReader:
     def respond(self, query: Mapping[str, str], request_headers: Mapping[str, str]) -> DirectResponse:
         found, headers = self.object, self._headers()
         if "partNumber" in query:
-            if not found.has_parts or not 0 <= (index := int(query["partNumber"]) - 1) < len(found.part_sizes):
+            if not found.has_known_part_boundaries or not 0 <= (index := int(query["partNumber"]) - 1) < len(
+                found.part_sizes
+            ):
                 raise make_s3_error(416, "InvalidPartNumber")
             headers["x-amz-mp-parts-count"] = str(len(found.part_sizes))
             size, pieces = found.part_sizes[index], found.read_part(index, self._check)

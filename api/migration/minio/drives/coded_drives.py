@@ -73,7 +73,7 @@ class ErasureCodedDrives:
         listings = [_FolderListing(one, path) for one in self._sets]
         below = sort_unique_names(folder for listing in listings for folder in listing.list_subfolders())
         for listing in listings:
-            if listing.drives.may_miss_writes(len(listing.faults)):
+            if listing.drives.may_miss_acknowledged_writes(len(listing.faults)):
                 yield make_damaged_key(f"{name}/", listing.faults[0])
         key = _merge_keys_from_sets(
             name, [listing.drives.read_key(path) for listing in listings if listing.has_key and name]
@@ -95,11 +95,13 @@ def _merge_keys_from_sets(name: str, of_sets: list[StoredKey]) -> StoredKey:
     for version in sorted((each for key in of_sets for each in key.versions), key=lambda each: -each.modified_ns):
         versions.setdefault((version.id, version.damage), version)
     damaged_ids = {version_id for version_id, damage in versions if damage}
-    kept = [each for each in versions.values() if each.damage or not (each.id in damaged_ids or _is_deleted(each))]
+    kept = [
+        each for each in versions.values() if each.damage or not (each.id in damaged_ids or _is_version_deleted(each))
+    ]
     return StoredKey(name, kept, max((key.ignored for key in of_sets), default=""))
 
 
-def _is_deleted(version: StoredVersion) -> bool:
+def _is_version_deleted(version: StoredVersion) -> bool:
     """Return whether a version is deleted, and MinIO keeps it only until the deletion reaches a remote tier or a
     replication target."""
     return "free-version" in version.internal or bool(version.internal.get("purgestatus"))
@@ -120,7 +122,7 @@ class _ErasureSet:
         self._healed_drives = [drive for drive in self.available_drives if drive.folder not in layout.healing]
         self._size = len(folders)
 
-    def may_miss_writes(self, faults: int) -> bool:
+    def may_miss_acknowledged_writes(self, faults: int) -> bool:
         """Return whether an acknowledged write could be missed if `faults` additional drives are unreadable."""
         return 2 * (len(self._healed_drives) - faults) < self._size
 
@@ -129,7 +131,7 @@ class _ErasureSet:
         for drive in self.available_drives:
             with contextlib.suppress(OSError):
                 listed[drive] = {entry.name for entry in drive.list_entries("") if not entry.is_file()}
-        if self.may_miss_writes(
+        if self.may_miss_acknowledged_writes(
             len(unlisted := [str(drive.folder) for drive in self.available_drives if drive not in listed])
         ):
             raise Corrupt("Unreadable", f"cannot list MinIO's drives {', '.join(unlisted)}")
@@ -158,7 +160,7 @@ class _ErasureSet:
             except OSError as error:
                 faults[drive] = describe_file_error(error)
         if faults and (
-            self.may_miss_writes(len(faults))
+            self.may_miss_acknowledged_writes(len(faults))
             or not (
                 votes
                 or self._is_unacknowledged_write_leftover(len(faults), self._count_drives_lacking_key(path, faults))

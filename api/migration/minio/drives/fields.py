@@ -17,7 +17,7 @@ class StrictStruct(msgspec.Struct, forbid_unknown_fields=True):
     default, unless the file is meaningless without it."""
 
 
-def decode_strictly[T: StrictStruct](raw: bytes, shape: type[T]) -> T:
+def decode_json_strictly[T: StrictStruct](raw: bytes, shape: type[T]) -> T:
     """Decode a JSON file as `shape`. Raises ValueError or msgspec.DecodeError if the file is damaged, or if an unknown
     field has a value."""
     return msgspec.convert(_drop_unset_fields(msgspec.json.decode(raw)), shape)

@@ -12,7 +12,7 @@ from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER, Drive, describ
 from api.migration.minio.drives.xl_meta import SET_DRIVES_MAX
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
-from cluster.local.takeover import refuse_rustfs
+from cluster.local.takeover import refuse_rustfs_folders
 
 FORMAT_FILE = f"{MINIO_SYSTEM_FOLDER}/format.json"
 
@@ -83,11 +83,11 @@ def read_layout(folders: Sequence[Path]) -> Layout:
     Raises Refused if no folder is a MinIO drive (NotMinio), the format is unknown (UnknownFormat), the folders do not
     belong together (MixedDeployments), or more than half of an erasure set is missing (TooFewDrives).
     """
-    refuse_rustfs(folders)
+    refuse_rustfs_folders(folders)
     formats, notes = {}, []
     for folder in folders:
         try:
-            formats[folder] = _read_format(folder)
+            formats[folder] = _read_drive_format(folder)
         except OSError as error:
             notes.append(
                 f"{folder} is skipped, because it cannot be read as a MinIO drive: {describe_file_error(error)}"
@@ -108,7 +108,7 @@ def read_layout(folders: Sequence[Path]) -> Layout:
             )
     pools = _distinct_pools([found.xl.sets for found in formats.values()])
     sets = tuple(tuple(map(by_id.get, ids)) for pool in pools for ids in pool)
-    healing = frozenset(filter(_is_healing, formats))
+    healing = frozenset(filter(_is_drive_healing, formats))
     notes += [f"MinIO has not finished healing {folder}" for folder in sorted(healing)]
     for number, one in enumerate(sets, 1):
         if 2 * (count := len({*one} - {None, *healing})) < len(one):
@@ -131,7 +131,7 @@ def _distinct_pools(stated: list[_Pool]) -> list[_Pool]:
     return pools
 
 
-def _read_format(folder: Path) -> _Format:
+def _read_drive_format(folder: Path) -> _Format:
     """Read a drive's `format.json`. Raises OSError if the file is missing or damaged, and Refused (UnknownFormat) if
     its format is unknown."""
     file = folder / FORMAT_FILE
@@ -154,7 +154,7 @@ def _read_format(folder: Path) -> _Format:
     return found
 
 
-def _is_healing(folder: Path) -> bool:
+def _is_drive_healing(folder: Path) -> bool:
     drive = Drive(folder)
     try:
         return not msgspec.msgpack.decode(drive.read(_HEALING_FILE, 16 * MIB), type=_HealingStatus).finished

@@ -17,7 +17,7 @@ from api.migration.minio.drives.encryption import (
     unseal,
 )
 from api.migration.minio.drives.frames import RangeReader, split_into_frames
-from api.migration.minio.drives.shards import ShardCheck, read_stored_part
+from api.migration.minio.drives.shards import ShardCheck, read_part_as_stored
 from api.migration.minio.drives.stored import Part, StoredVersion
 from api.protocols.s3.minio import s2
 from cluster.errors import Corrupt
@@ -98,7 +98,7 @@ class MinioObject:
         return self.is_encrypted or self.is_compressed
 
     @property
-    def has_parts(self) -> bool:
+    def has_known_part_boundaries(self) -> bool:
         """Whether the boundaries of the object's parts are known."""
         return self.stored.parts[0].number > 0
 
@@ -107,7 +107,9 @@ class MinioObject:
         """Whether the ETag looks like the MD5 of the content, or like a multipart ETag that matches the number of
         parts."""
         found = None if self.is_encrypted else _MD5.fullmatch(self.etag)
-        return found is not None and (not found[1] or (self.has_parts and int(found[1]) == len(self.part_sizes)))
+        return found is not None and (
+            not found[1] or (self.has_known_part_boundaries and int(found[1]) == len(self.part_sizes))
+        )
 
     @property
     def tags(self) -> dict[str, str]:
@@ -193,7 +195,7 @@ class MinioObject:
             raise ValueError("the content is shorter than its metadata states")
 
     def _decode_part(self, index: int, check: ShardCheck) -> Iterator[bytes]:
-        pieces = read_stored_part(self.stored, index, check)
+        pieces = read_part_as_stored(self.stored, index, check)
         if self.is_encrypted:
             number = self.stored.parts[index].number.to_bytes(4, "little")
             is_upload = "encrypted-multipart" in self.stored.internal
@@ -240,7 +242,7 @@ class MinioObject:
         return {f"x-amz-checksum-{name}": value, "x-amz-checksum-type": "COMPOSITE" if is_composite else "FULL_OBJECT"}
 
 
-def unsupported_reason(internal: dict[str, bytes]) -> str | None:
+def why_version_cannot_be_imported(internal: dict[str, bytes]) -> str | None:
     """Return the reason why a version with these internal metadata entries cannot be imported, or None."""
     if f"{SSE_ENTRY_PREFIX}sealed-key" in internal:
         return "the object is encrypted with a key that only its client has (SSE-C)"

@@ -72,7 +72,7 @@ def restore_minio_access_to_drives(drives: Iterable[Path]) -> None:
             Disk().sync_directory(drive / MINIO_SYSTEM_FOLDER)
 
 
-def remove_batch(drives: Sequence[Path], journal: MoveJournal) -> None:
+def remove_moved_batch_files(drives: Sequence[Path], journal: MoveJournal) -> None:
     """Write the journal to each drive, durably remove the files that it lists, and then mark the batch as finished.
     Raises OSError if a step fails."""
     _write_journal(drives, journal)

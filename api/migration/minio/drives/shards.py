@@ -31,7 +31,7 @@ class ShardCheck(IntEnum):
     HASHES = 2
 
 
-def read_stored_part(version: StoredVersion, index: int, check: ShardCheck) -> Iterator[bytes]:
+def read_part_as_stored(version: StoredVersion, index: int, check: ShardCheck) -> Iterator[bytes]:
     """Yield the bytes of a part as MinIO stored them, which may be compressed and encrypted. Raises Corrupt
     (Unreadable) if the part cannot be read."""
     part = version.parts[index]

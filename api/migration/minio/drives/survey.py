@@ -155,7 +155,7 @@ def scan_minio_drives(
     return found
 
 
-def compute_fingerprint(volume: Volume) -> str:
+def compute_minio_data_fingerprint(volume: Volume) -> str:
     """Return a hash of the versions, settings and users on MinIO's drives, which changes whenever a client changes any
     of them.
 

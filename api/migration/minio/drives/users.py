@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import field
 
-from api.migration.minio.drives.fields import StrictStruct, decode_strictly
+from api.migration.minio.drives.fields import StrictStruct, decode_json_strictly
 from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER
 from api.migration.minio.drives.volume import DEFAULT_ROOT, Volume
 from api.migration.minio.users.export import (
@@ -94,7 +94,7 @@ class _Policy(_IamRecord):
     updated: str = field(name="UpdateDate", default="")
 
 
-class _Revocations:
+class _UserAndGroupDeletions:
     """Tracks when each user and group was last deleted (in nanoseconds), and which of them have not been recreated."""
 
     def __init__(self) -> None:
@@ -105,7 +105,7 @@ class _Revocations:
         self._times[holder] = parse_time_ns(record.revoked_before)
         self._deleted |= {holder} if record.deleted else set()
 
-    def is_revoked(self, holder: str, granted_ns: int) -> bool:
+    def is_grant_revoked(self, holder: str, granted_ns: int) -> bool:
         """Return whether a grant to a user or group, such as `user ann`, is invalid because that user or group was
         deleted after the grant."""
         revoked_ns = self._times.get(holder, 0)
@@ -140,22 +140,26 @@ def read_users(volume: Volume) -> IamExport:
     makes all users count as unreadable."""
     files: list[tuple[_IamFileKind, str, bytes]] = []
     found: defaultdict[str, dict[str, Any]] = defaultdict(dict)
-    total, revocations = 0, _Revocations()
+    total, revocations = 0, _UserAndGroupDeletions()
     for path in list_iam_files(volume):
         matches = (
             (kind, match) for kind in _IAM_FILE_KINDS if (match := re.fullmatch(f"{_IAM_FOLDER}/{kind.path}", path))
         )
         if (matched := next(matches, None)) is None:
-            return _all_users_unreadable(
+            return _export_with_all_users_unreadable(
                 f"{MINIO_SYSTEM_FOLDER}/{path} is not a known kind of IAM file, or cannot be listed"
             )
         kind, name = matched[0], matched[1][1]
         try:
             raw = volume.read_encrypted_system_file(path) or b""
             if (total := total + len(raw)) > _IAM_TOTAL_BYTES_MAX:
-                return _all_users_unreadable(f"MinIO's IAM files are larger than {_IAM_TOTAL_BYTES_MAX} bytes in total")
+                return _export_with_all_users_unreadable(
+                    f"MinIO's IAM files are larger than {_IAM_TOTAL_BYTES_MAX} bytes in total"
+                )
             if (version := msgspec.json.decode(raw, type=_FormatVersion).version) > 1:
-                return _all_users_unreadable(f"{MINIO_SYSTEM_FOLDER}/{path} has the unknown format {version}")
+                return _export_with_all_users_unreadable(
+                    f"{MINIO_SYSTEM_FOLDER}/{path} has the unknown format {version}"
+                )
             files += [(kind, name, raw)] if kind.field else []
         except (Corrupt, *UNDECODABLE) as error:
             if kind.field:
@@ -170,7 +174,7 @@ def read_users(volume: Volume) -> IamExport:
     return IamExport(**found, is_of_silo=is_of_silo)
 
 
-def _all_users_unreadable(reason: str) -> IamExport:
+def _export_with_all_users_unreadable(reason: str) -> IamExport:
     also = (
         "OpenID Connect users therefore get the built-in policies, even if MinIO had redefined policies with those "
         "names"
@@ -188,11 +192,11 @@ class _IamFile(NamedTuple):
     holder: str
     raw: bytes
     volume: Volume
-    revocations: _Revocations
+    revocations: _UserAndGroupDeletions
 
 
 def _parse_user(file: _IamFile) -> ExportedUser | None:
-    file.revocations.add(file.holder, record := decode_strictly(file.raw, _Identity))
+    file.revocations.add(file.holder, record := decode_json_strictly(file.raw, _Identity))
     found = record.credentials
     if record.deleted:
         return None
@@ -207,7 +211,7 @@ def _parse_access_key(file: _IamFile) -> ExportedKey | None:
     The key's policy is stored in its token. The token is signed with the key's own secret, or in old releases with the
     root password.
     """
-    if (record := decode_strictly(file.raw, _Identity)).deleted:
+    if (record := decode_json_strictly(file.raw, _Identity)).deleted:
         return None
     found = record.credentials
     signed, _, signature = found.session_token.rpartition(".")
@@ -217,7 +221,7 @@ def _parse_access_key(file: _IamFile) -> ExportedKey | None:
     ):
         raise ValueError("the key's token is not signed with its secret key or with MINIO_ROOT_PASSWORD")
     claims = msgspec.json.decode(urlsafe_b64decode(f"{signed.partition('.')[2]}=="), type=dict[str, Any])
-    if file.revocations.is_revoked(
+    if file.revocations.is_grant_revoked(
         f"user {found.parent_user}", parse_time_ns(str(claims.pop(_PARENT_REVOCATION_CLAIM, ""))) + 1
     ):
         return None
@@ -241,24 +245,26 @@ def _parse_policy(file: _IamFile) -> dict[str, Any] | None:
     """Return the policy document in a file, or None if the policy is deleted. Old releases store the document without a
     wrapper."""
     found = msgspec.json.decode(file.raw, type=dict[str, Any])
-    if "Policy" in found and decode_strictly(file.raw, _Policy).deleted:
+    if "Policy" in found and decode_json_strictly(file.raw, _Policy).deleted:
         return None
     return msgspec.convert(found.get("Policy", found), dict[str, Any])
 
 
 def _parse_group(file: _IamFile) -> ExportedGroup | None:
-    file.revocations.add(file.holder, record := decode_strictly(file.raw, _Group))
+    file.revocations.add(file.holder, record := decode_json_strictly(file.raw, _Group))
 
     def is_current_member(member: str) -> bool:
         granted_ns = parse_time_ns(record.member_grants.get(member))
-        return not any(file.revocations.is_revoked(holder, granted_ns) for holder in (file.holder, f"user {member}"))
+        return not any(
+            file.revocations.is_grant_revoked(holder, granted_ns) for holder in (file.holder, f"user {member}")
+        )
 
     return None if record.deleted else ExportedGroup(tuple(filter(is_current_member, record.members)), record.status)
 
 
 def _parse_policy_attachment(file: _IamFile) -> tuple[str, ...] | None:
-    record = decode_strictly(file.raw, _PolicyAttachment)
-    is_void = record.deleted or file.revocations.is_revoked(file.holder, parse_time_ns(record.updated_at))
+    record = decode_json_strictly(file.raw, _PolicyAttachment)
+    is_void = record.deleted or file.revocations.is_grant_revoked(file.holder, parse_time_ns(record.updated_at))
     return None if is_void else PolicyMapping(record.policy).names
 
 

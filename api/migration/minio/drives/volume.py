@@ -11,7 +11,7 @@ from api.migration.minio.drives.coded_drives import ErasureCodedDrives
 from api.migration.minio.drives.encryption import MasterKey
 from api.migration.minio.drives.files import MINIO_SYSTEM_FOLDER
 from api.migration.minio.drives.layout import read_layout
-from api.migration.minio.drives.objects import MinioObject, unsupported_reason
+from api.migration.minio.drives.objects import MinioObject, why_version_cannot_be_imported
 from api.migration.minio.drives.plain_files import FsLayoutDrive
 from api.migration.minio.drives.shards import ShardCheck
 from api.migration.minio.drives.stored import StoredVersion
@@ -67,7 +67,7 @@ class Volume:
 
     def open_object(self, bucket: str, key: str, stored: StoredVersion) -> MinioObject | None:
         """Return a stored version as a client would see it, or None for a delete marker."""
-        if reason := stored.damage or unsupported_reason(stored.internal):
+        if reason := stored.damage or why_version_cannot_be_imported(stored.internal):
             raise Corrupt("Unreadable", reason)
         return None if stored.marker else MinioObject(bucket, key, stored, self.master_key)
 

@@ -68,7 +68,7 @@ def import_scanned_drives(
             f"this cluster has only {report.count.present:,} of {plural_with_commas(report.count.source, 'object')}"
         )
     for what, reason in losses.items():
-        report.add_failed(what, reason)
+        report.add_failed_item(what, reason)
     report.settings += notes
     report.read_twice = max(report.read_twice, found.unverified)
     lost = ReportedItems()

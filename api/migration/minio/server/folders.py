@@ -11,7 +11,7 @@ from pathlib import Path
 from api.core.operations.names import bucket_name_error
 from api.host.folders.folder import DriveAccess
 from api.host.folders.folder_set import HANG_TIMEOUT_S, SPIN_UP_TIMEOUT_S
-from api.host.folders.own_files import config_from_files, read_copy, read_host_files
+from api.host.folders.own_files import config_from_files, read_cluster_copy_file, read_host_files
 from api.host.owner import start_as_owner
 from api.host.spec import HostSpec
 from api.migration.minio.server.ranges import expand_ranges
@@ -21,11 +21,11 @@ from cluster.limits import HOST_DISKS_MAX
 from cluster.local.accounts import passwd_entry
 from cluster.local.create import DRAFT_NAME, require_utf8_path
 from cluster.local.hosts import is_this_host
-from cluster.local.owner import owner_to_switch_to
+from cluster.local.owner import cluster_owner_to_switch_to
 from cluster.local.restored import SET_ASIDE_PREFIX
 from cluster.local.supervisor import RUN_NAME
 from cluster.local.takeover import MINIO_NAME, cluster_folder, enclosing_minio_folder, has_cluster, minio_may_have_run
-from cluster.twin_files import disks_below
+from cluster.twin_files import find_disks_in_subfolders
 from cluster.work_folder import INNER_NAME
 
 _STANDARD_USER_IDS = (*range(100), 65534)  # ids of standard accounts, such as `www-data` and `nobody`
@@ -91,7 +91,7 @@ def cluster_folders(given: Sequence[Path]) -> list[Path]:
     ]
 
 
-def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
+def needs_minio_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
     """Return whether the server must first copy MinIO's data, or check that MinIO has not changed that data since the
     takeover."""
     if given == folders:
@@ -99,12 +99,15 @@ def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
     inner = dict(zip(given, folders, strict=True))
 
     def read_config(outer: Path) -> Config | None:
-        copy = read_copy(inner[outer])
+        copy = read_cluster_copy_file(inner[outer])
         return config_from_files(copy.files if copy else read_host_files(inner[outer]))
 
     found = _inspect_folders_concurrently(given, read_config)
     if configs := [*filter(None, found.values())]:
-        return any(one.is_taking_over or (one.takeover and minio_may_have_run(one.takeover, found)) for one in configs)
+        return any(
+            one.is_minio_takeover_unfinished or (one.takeover and minio_may_have_run(one.takeover, found))
+            for one in configs
+        )
     return any(os.path.exists(one / MINIO_NAME) for one in found)
 
 
@@ -133,7 +136,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
 
     def record_owner(folder: Path) -> None:
         folder = folder if os.path.exists(folder) else enclosing_minio_folder(folder)
-        owner = owner_to_switch_to(folder)
+        owner = cluster_owner_to_switch_to(folder)
         # Ignore the owner of an empty, world-writable volume.
         if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):
             owners[folder] = owner.st_uid
@@ -150,7 +153,7 @@ def switch_to_folder_owner(folders: Sequence[Path]) -> None:
             return
 
 
-def find_unmanaged_subfolders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
+def find_subfolders_not_made_by_cluster(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
     """Return the subfolders that the cluster did not create, in two lists: the empty subfolders that can become
     buckets, and all others. Subfolders next to `.minio.sys` belong to MinIO, and are omitted."""
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
@@ -177,7 +180,7 @@ def folders_for_restore(arguments: Sequence[str]) -> list[Path]:
     for one in () if (folders[0] / FILE_NAME).exists() else folders:
         require_utf8_path(one)
         # Disks that an interrupted restore has left behind are allowed, because the next attempt removes them.
-        if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
+        if has_cluster(one) or (find_disks_in_subfolders(one) and not (folders[0] / DRAFT_NAME).exists()):
             advice = (
                 "Specify empty folders, or run `trilith recover` on this folder, "
                 "which may have newer data than the backup"

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from api.client.value_warnings import has_placeholder
+from api.client.value_warnings import has_unexpanded_variable
 from api.host.first_start import read_root_key, validate_root_key
 from api.operator.minio.config.variables import MinioVariables, read_docker_secret
 from cluster.config import Config
@@ -27,7 +27,7 @@ _CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
 
-def given_root_key(variables: MinioVariables) -> Credentials | None:
+def root_key_from_environment(variables: MinioVariables) -> Credentials | None:
     """Return the root key from MinIO's environment variables, or else from Trilith's, or None.
 
     As in MinIO's image, the Docker secrets `access_key` and `secret_key` are used for missing variables. Raises Refused
@@ -56,7 +56,7 @@ def apply_root_key(config: Config, key: Credentials) -> Iterator[str]:
     used again.
     """
     current = read_credentials(file := config.path(config.identity.credentials))
-    if has_placeholder(secret := key.secret_key):
+    if has_unexpanded_variable(secret := key.secret_key):
         yield "warning: the root password looks like an unexpanded variable, so it is easy to guess"
     if secret != current.secret_key and not is_reachable_by_other_hosts(config) and is_retired_secret(config, secret):
         secret = current.secret_key
@@ -115,7 +115,7 @@ def ca_folder_setting(folder: Path | None) -> dict[str, Any]:
     return {"outbound.ca_folder": str(ca_folder)} if any(ca_folder.glob("*")) else {}
 
 
-def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:
+def store_certificate_paths(config: Config, files: tuple[str, str] | None) -> Config:
     """Configure the API processes to use these certificate and key files. None removes the paths that an earlier start
     has stored, but keeps a certificate that the operator has configured."""
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import quote
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import Client
 from api.client.paths import bucket_path
 from api.client.terminal import print_message
@@ -24,7 +24,7 @@ def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
     root would shadow that key."""
     root = read_credentials(config.path(config.identity.credentials))
     after: str | None = "" if root.account else None
-    with Client(local_root_access(config, endpoints.operator)) as client:
+    with Client(local_root_connection_settings(config, endpoints.operator)) as client:
         while after is not None:
             page = json.loads(client.call("GET", "/users", query={"after": after}).body())
             for user in page["users"]:
@@ -43,7 +43,7 @@ def check_root_key_is_unique(config: Config, endpoints: Endpoints) -> None:
 
 def store_notification_targets(targets: dict[str, TargetFields], config: Config, endpoints: Endpoints) -> None:
     """Create the notification targets, or update them if they exist. Raises TrilithError if a request fails."""
-    with Client(local_root_access(config, endpoints.operator)) as client:
+    with Client(local_root_connection_settings(config, endpoints.operator)) as client:
         for name, target in targets.items():
             try:
                 with suppress_refused("NoSuchTarget"):
@@ -60,7 +60,7 @@ def store_notification_targets(targets: dict[str, TargetFields], config: Config,
 def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config, endpoints: Endpoints) -> None:
     """Create the buckets in `modes`, and a bucket for each of the empty `folders`. The folders are then removed, so
     that a deleted bucket is not recreated at the next start."""
-    with Client(local_root_access(config, endpoints.object)) as client:
+    with Client(local_root_connection_settings(config, endpoints.object)) as client:
         for name, mode in ({folder.name: "none" for folder in folders} | modes).items():
             if make_bucket(client, name, mode):
                 print_message(f"created the bucket {name}")
@@ -72,7 +72,10 @@ def make_buckets(modes: dict[str, str], folders: Sequence[Path], config: Config,
 def create_kms_key_like_minio(name: str, config: Config, endpoints: Endpoints) -> None:
     """Create an encryption key with the name in MINIO_KMS_SECRET_KEY. Every user may use it, as in MinIO."""
     try:
-        with Client(local_root_access(config, endpoints.operator)) as client, suppress_refused("NamedKeyExists"):
+        with (
+            Client(local_root_connection_settings(config, endpoints.operator)) as client,
+            suppress_refused("NamedKeyExists"),
+        ):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
     except Refused as error:  # the name is invalid in Trilith, or the cluster's feature level is too low
         print_message(f"warning: the encryption key named in MINIO_KMS_SECRET_KEY was not created: {error.message}")
@@ -89,7 +92,7 @@ def enable_default_encryption(config: Config, endpoints: Endpoints) -> None:
     from api.client.listings import list_buckets  # imported late: most servers never need it
     from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 
-    with Client(local_root_access(config, endpoints.object)) as client:
+    with Client(local_root_connection_settings(config, endpoints.object)) as client:
         for name in [bucket.name for bucket in list_buckets(client) if not bucket.encrypted]:
             with suppress_refused("NoSuchBucket"):
                 current = json.loads(client.call("GET", path := f"{bucket_path(name)}/encryption").body())

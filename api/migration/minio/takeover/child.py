@@ -25,7 +25,7 @@ def run_in_child_process(function: Callable[[], object]) -> Iterator[Callable[[]
         try:
             tie()
             atexit._clear()
-            code = _run_for_exit_code(function)
+            code = _run_and_return_exit_code(function)
             atexit._run_exitfuncs()  # the exit handlers wait until all output is written
         finally:
             os._exit(code)
@@ -42,7 +42,7 @@ def run_in_child_process(function: Callable[[], object]) -> Iterator[Callable[[]
         os.waitpid(pid, 0)
 
 
-def _run_for_exit_code(function: Callable[[], object]) -> int:
+def _run_and_return_exit_code(function: Callable[[], object]) -> int:
     try:
         with exit_on_error():
             function()

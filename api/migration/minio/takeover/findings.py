@@ -38,6 +38,6 @@ def read_minio_data_and_settings(volume: Volume, listings: ListingCache | None =
     for name, reason in find_unsupported_protections(variables).items():
         found.losses.add(f"the setting {name} of `mc admin config`", reason)
         stored.pop(name, None)
-    if unused := [name for name in variables.unused if name in stored]:
+    if unused := [name for name in variables.unused_variable_names if name in stored]:
         found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
     return MinioDataAndSettings(found, settings, targets, stored)

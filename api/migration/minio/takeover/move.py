@@ -21,7 +21,7 @@ from api.migration.minio.drives.listed import make_listing_entry
 from api.migration.minio.drives.removal import (
     MoveJournal,
     lock_minio_out_of_drives,
-    remove_batch,
+    remove_moved_batch_files,
     restore_minio_access_to_drives,
 )
 from api.migration.minio.drives.volume import Volume
@@ -71,7 +71,7 @@ class MinioKeyRemover(SourceRemover):
         self._read_back, self._require_unchanged = read_back, require_unchanged
         self.journal, self._left_bytes = journal, expected_bytes
         self._has_freed = False
-        self._batch_bytes_max = self._compute_batch_limit()
+        self._batch_bytes_max = self._next_batch_size_limit()
 
     def batch_fits(self, versions: int, size: int) -> bool:
         """Return whether a batch may have `versions` versions with a total of `size` bytes. Their copies must fit into
@@ -96,10 +96,10 @@ class MinioKeyRemover(SourceRemover):
             lost = sum((Counter(one.counted.lost) for one in moved if one.counted.lost), Counter(before.lost))
             versions, free = before.versions + sum(len(one.source) for one in moved), self._total_free_bytes()
             self.journal = MoveJournal(files, trees, versions, before.bytes + size, dict(lost))
-            remove_batch(self._drives, self.journal)
+            remove_moved_batch_files(self._drives, self.journal)
             self._left_bytes -= size
             self._require_space_freed(free, size)
-        self._batch_bytes_max = self._compute_batch_limit()
+        self._batch_bytes_max = self._next_batch_size_limit()
 
     def begin(self) -> MoveJournal:
         """Lock MinIO out of the drives, unless the move has already begun, and return the journal.
@@ -115,7 +115,7 @@ class MinioKeyRemover(SourceRemover):
             restore_minio_access_to_drives(self._drives)
             raise
         self.journal = MoveJournal()
-        remove_batch(self._drives, self.journal)
+        remove_moved_batch_files(self._drives, self.journal)
         return self.journal
 
     def _removable_paths(self, bucket: str, copied: KeyComparison) -> tuple[list[str], list[str]] | None:
@@ -140,7 +140,7 @@ class MinioKeyRemover(SourceRemover):
     def _content_capacity_bytes(self) -> int:
         return int(min((free_bytes(one.folders[0]) - one.reserve) / one.bytes_per_byte for one in self._spaces))
 
-    def _compute_batch_limit(self) -> int:
+    def _next_batch_size_limit(self) -> int:
         """Return the size limit of the next batch. Half of the free space is left for metadata and for estimation
         errors."""
         most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES

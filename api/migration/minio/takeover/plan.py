@@ -25,7 +25,7 @@ from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, enclosing_minio_folder, find_hidden_clusters
 from cluster.text import human_bytes, human_seconds, plural
-from cluster.volumes import volume_of
+from cluster.volumes import volume_of_folder
 from cluster.work_folder import INNER_NAME
 
 _METADATA_BASE_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
@@ -100,7 +100,7 @@ def choose_redundancy(coding: tuple[int, int], disks: int, copies: int | None) -
     return Redundancy(parity + 1, (width - parity, parity))
 
 
-def is_move_requested() -> bool | None:
+def is_move_takeover_requested() -> bool | None:
     """Return True if TRILITH_TAKEOVER requests a move, False for a copy, and None if it is not set. Raises Refused
     (BadConfig) for any other value."""
     if (kind := os.environ.get(TAKEOVER_MODE_VARIABLE, "").strip().lower()) not in ("", "copy", "move"):
@@ -146,7 +146,7 @@ class TakeoverPlan:
         usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
         groups = defaultdict[object, list[Path]](list)
         for folder, existing_path in existing.items():
-            groups[volume_of(existing_path).file_system or existing_path.stat().st_dev].append(folder)
+            groups[volume_of_folder(existing_path).file_system or existing_path.stat().st_dev].append(folder)
         spaces, all_bytes = [], max(1, sum(one.total for one in usage.values()))
         for group in groups.values():
             total, _, free = usage[group[0]]
@@ -202,7 +202,7 @@ class TakeoverPlan:
             )
         return f"there is not enough space to copy the data next to MinIO's files: {shortages}. {advice}"
 
-    def require_space(self) -> None:
+    def require_enough_free_space(self) -> None:
         """Check that the data fits, and raise Refused (NoRoom) if it does not."""
         if lack := self.describe_space_shortage():
             raise Refused("NoRoom", f"{lack}. MinIO's files are unchanged")

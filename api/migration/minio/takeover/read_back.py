@@ -44,7 +44,7 @@ def verify_copies_are_redundant(config: Config, bucket: str, keys: Sequence[str]
             try:
                 admin = Admin(config, meta, nodes)
                 await _restore_full_redundancy(admin, await _list_chunks_of_keys(admin, bucket, keys), sum(drives))
-                await _wait_for_metadata(meta, drives)
+                await _wait_for_metadata_replication(meta, drives)
             # The error is returned instead of raised, because the nursery would wrap it in an exception group.
             except TrilithError as error:
                 return error
@@ -87,7 +87,7 @@ async def _restore_full_redundancy(admin: Admin, chunk_keys: set[ChunkKey], work
         if number:
             await repair.restore(under_replicated, admin.nodes.up())
         await trio.sleep(_PAUSE_S * 2**number)
-    down = "".join(f"; {name} does not respond" for name in admin.nodes.names_not_up())
+    down = "".join(f"; {name} does not respond" for name in admin.nodes.names_of_daemons_not_up())
     chunks = plural_with_commas(len(chunk_keys), "newly copied chunk is missing", "newly copied chunks are missing")
     message = f"{chunks} a replica or fragment{down}. MinIO's files of the affected objects are kept"
     raise Unavailable("NotRedundant", message)
@@ -124,7 +124,7 @@ async def _verify_chunks_on_drives(admin: Admin, scheme: Scheme, chunk_ids: Sequ
     return [LocatedChunk.of(chunk, intact) for chunk in chunks]
 
 
-async def _wait_for_metadata(meta: MetaClient, drives: Sequence[bool]) -> None:
+async def _wait_for_metadata_replication(meta: MetaClient, drives: Sequence[bool]) -> None:
     """Wait until the metadata members have applied all committed commands. If there is only one member, also wait for
     its mirror on another drive."""
     began, members = trio.current_time(), await meta.status()

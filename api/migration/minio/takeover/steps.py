@@ -42,14 +42,14 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
-from api.client.endpoint import local_root_access
+from api.client.endpoint import local_root_connection_settings
 from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
 from api.client.terminal import print_message
 from api.host.folders.folder_set import FolderSet, require_write_permission
 from api.host.run import open_folders, run_host
 from api.host.spec import HostSpec
-from api.host.waiting_port import serve_while_waiting
+from api.host.waiting_port import serve_503_while_waiting
 from api.migration.importing.report import Report, ReportedItems, SourceTotals, show_progress
 from api.migration.importing.run import JOBS_MAX, Options
 from api.migration.minio.drives.files import hash_file_metadata
@@ -62,7 +62,7 @@ from api.migration.minio.drives.removal import (
     replay_removal_journals,
     restore_minio_access_to_drives,
 )
-from api.migration.minio.drives.survey import DriveScanResult, compute_fingerprint
+from api.migration.minio.drives.survey import DriveScanResult, compute_minio_data_fingerprint
 from api.migration.minio.drives.volume import Volume
 from api.migration.minio.drives.volume_import import VolumeImportResult, import_scanned_drives
 from api.migration.minio.server.steps import store_notification_targets
@@ -73,7 +73,7 @@ from api.migration.minio.takeover.plan import (
     TakeoverPlan,
     describe_losses,
     format_section,
-    is_move_requested,
+    is_move_takeover_requested,
     require_losses_accepted,
     require_minio_changes_accepted,
     require_no_objects_in_other_cluster,
@@ -97,7 +97,7 @@ from cluster.local.takeover import (
     minio_activity_times,
     minio_may_have_run,
 )
-from cluster.ports import join_listen
+from cluster.ports import format_listen_address
 from cluster.text import human_bytes, plural, plural_with_commas
 
 _NAMES_MAX = 5  # how many non-imported items are stored for `trilith status`
@@ -137,7 +137,10 @@ class Takeover:
         os.environ[COPYING_VARIABLE] = "1"
         os.environ.pop("NOTIFY_SOCKET", None)  # the temporary host must not report readiness to systemd
         shape = self.spec.shape()
-        listens = join_listen(shape.listen, shape.port), join_listen(shape.admin_listen, shape.admin_port)
+        listens = (
+            format_listen_address(shape.listen, shape.port),
+            format_listen_address(shape.admin_listen, shape.admin_port),
+        )
         with serve_503_on_ports(listens, self.certificate) as self._show_percent, ListingCache() as self._listings:
             fields = {} if any(map(has_cluster, self.spec.folders)) else self._plan_new_cluster()
             with open_folders(
@@ -171,7 +174,7 @@ class Takeover:
         require_no_objects_in_other_cluster(self.minio_folders)
         for path in self.spec.folders:
             require_write_permission(path)
-        moves = bool(is_move_requested())
+        moves = bool(is_move_takeover_requested())
         planned = self._print_and_check_plan(
             TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=moves)
         )
@@ -190,17 +193,17 @@ class Takeover:
             format_section("notes:", found.notes),
             describe_losses(found.losses),
         )
-        planned.require_space()
+        planned.require_enough_free_space()
         require_losses_accepted(found.losses)
         if planned.moves:
             require_minio_stopped(self._volume.layout.folders)
         return planned
 
     def _copy_or_move_data(self, folders: FolderSet, state: TakeoverConfig) -> None:
-        drives, asks_move = self._volume.layout.folders, is_move_requested()
+        drives, asks_move = self._volume.layout.folders, is_move_takeover_requested()
         if (earlier := replay_removal_journals(drives)) is None:
             restore_minio_access_to_drives(drives)
-            self._require_same_fingerprint(self._survey.fingerprint, state)
+            self._require_same_minio_fingerprint(self._survey.fingerprint, state)
         else:
             require_minio_stopped(drives)
             lock_minio_out_of_drives(drives)
@@ -225,10 +228,10 @@ class Takeover:
             safe = partial(self._verify_copies, folders)
             unchanged = partial(self._require_minio_unchanged, state)
             self._move = MinioKeyRemover(self._volume, earlier, spaces, self._survey.bytes, safe, unchanged)
-        outcome = self._copy_on_private_ports(folders)
+        outcome = self._copy_data_using_private_ports(folders)
         if self._move is None:
             self._require_minio_unchanged(state)
-        self._finish(folders, replace(state, stamps=self._stamps), outcome)
+        self._finish_takeover(folders, replace(state, stamps=self._stamps), outcome)
 
     def _verify_copies(self, folders: FolderSet, bucket: str, keys: Sequence[str]) -> None:
         working = [one in folders.used_folders and not one.problem for one in folders.folders]
@@ -239,21 +242,23 @@ class Takeover:
         (MinioChanged) otherwise."""
         print_message("checking that MinIO's data has not changed during the takeover")
         if hash_file_metadata(self.minio_folders) != self._file_metadata_hash:
-            self._require_same_fingerprint(compute_fingerprint(Volume(self.minio_folders, self.variables)), state)
+            self._require_same_minio_fingerprint(
+                compute_minio_data_fingerprint(Volume(self.minio_folders, self.variables)), state
+            )
         if not {*minio_activity_times(self.minio_folders)} <= {*self._stamps}:
             raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO_ADVICE}")
         if state.moves:
             require_minio_stopped(self._volume.layout.folders)
 
-    def _copy_on_private_ports(self, folders: FolderSet) -> VolumeImportResult:
+    def _copy_data_using_private_ports(self, folders: FolderSet) -> VolumeImportResult:
         private = replace(self.spec, listen="127.0.0.1", port=0, admin_listen="127.0.0.1", admin_port=0)
         try:
-            run_host(private, [self._copy_with_retries], folders)
+            run_host(private, [self._copy_data_with_retries], folders)
         except _CopyComplete as copied:
             return copied.outcome
         sys.exit()  # a signal has stopped the host
 
-    def _require_same_fingerprint(self, found: str, state: TakeoverConfig) -> None:
+    def _require_same_minio_fingerprint(self, found: str, state: TakeoverConfig) -> None:
         if found != state.fingerprint:
             raise Refused(
                 "MinioChanged",
@@ -261,21 +266,21 @@ class Takeover:
                 f"away the unfinished copy, to which no client has written: {shlex.join(map(str, self.spec.folders))}",
             )
 
-    def _copy_with_retries(self, config: Config, endpoints: Endpoints) -> None:
+    def _copy_data_with_retries(self, config: Config, endpoints: Endpoints) -> None:
         """Copy the data, and raise `_CopyComplete` when it is complete. A failed attempt is retried, because a drive or
         a process may fail briefly during hours of copying."""
         for _ in range(_RETRIES):
             try:
-                raise _CopyComplete(self._copy_once(config, endpoints))
+                raise _CopyComplete(self._attempt_data_copy(config, endpoints))
             except (Unavailable, OutcomeUnknown) as error:
                 if http_status_of(error) == "507":
                     error.message += "; free some space and restart the server to resume the copy"
                     raise
                 time.sleep(_RETRY_S)
                 print_message(f"retrying after an error: {error.message}")
-        raise _CopyComplete(self._copy_once(config, endpoints))
+        raise _CopyComplete(self._attempt_data_copy(config, endpoints))
 
-    def _copy_once(self, config: Config, endpoints: Endpoints) -> VolumeImportResult:
+    def _attempt_data_copy(self, config: Config, endpoints: Endpoints) -> VolumeImportResult:
         found, report, said_at = self._survey, Report(), -math.inf
 
         def show(line: str) -> None:
@@ -290,7 +295,10 @@ class Takeover:
 
         show(f"0 of {plural_with_commas(found.objects, 'object')}")
         store_notification_targets(self._findings.targets, config, endpoints)
-        access, operator = local_root_access(config, endpoints.object), local_root_access(config, endpoints.operator)
+        access, operator = (
+            local_root_connection_settings(config, endpoints.object),
+            local_root_connection_settings(config, endpoints.operator),
+        )
         options = Options(record=Path(config.home, RECORD_NAME), small_jobs=JOBS_MAX, mover=self._move)
         with show_progress(report, SourceTotals(found.objects, found.bytes, is_known=True), show, 1.0):
             outcome = import_scanned_drives(
@@ -317,7 +325,7 @@ class Takeover:
             _print_sections(describe_losses(losses))
             require_losses_accepted(losses)
 
-    def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: VolumeImportResult) -> None:
+    def _finish_takeover(self, folders: FolderSet, state: TakeoverConfig, outcome: VolumeImportResult) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
         notes += [
             f"{what} ({plural_with_commas(count, 'object')} moved during an earlier start)"
@@ -364,7 +372,7 @@ class Takeover:
         stamps, found = minio_activity_times(given), state.fingerprint
         try:
             if (volume := Volume(given, self.variables)).buckets():
-                found = compute_fingerprint(volume)
+                found = compute_minio_data_fingerprint(volume)
         except (TrilithError, OSError) as error:
             print_message(f"MinIO's data cannot be read, so it is treated as changed: {error}")
             found = f"{sum(stamps) % 2**32:08x}"
@@ -410,11 +418,11 @@ def serve_503_on_ports(listens: Iterable[str], certificate: tuple[str, str] | No
     with mmap.mmap(-1, 1) as percent, ExitStack() as running:
         with ExitStack() as bound:
             sockets = [bound.enter_context(bind(listen, shared=False)) for listen in listens]
-            running.enter_context(run_in_child_process(partial(_serve_until_signal, sockets, tls, percent)))
+            running.enter_context(run_in_child_process(partial(_serve_503_until_signal, sockets, tls, percent)))
         yield partial(percent.__setitem__, 0)
 
 
-def _serve_until_signal(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
+def _serve_503_until_signal(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):  # the inherited signal handlers would raise inside trio
         signal.signal(number, signal.SIG_DFL)
     trio.run(_serve_503_responses, sockets, tls, percent)
@@ -426,4 +434,4 @@ async def _serve_503_responses(sockets: list[socket.socket], tls: ssl.SSLContext
 
     async with trio.open_nursery() as nursery:
         for one in sockets:
-            nursery.start_soon(serve_while_waiting, one, reason, _RETRY_AFTER_S, tls)
+            nursery.start_soon(serve_503_while_waiting, one, reason, _RETRY_AFTER_S, tls)

@@ -55,21 +55,21 @@ class UserImporter:
         with self._client, self._operator:
             account = _fetch_account_id(self._access)
             for name, text in plan.policies.items():
-                self._try_create(f"policy {name}", partial(self._create_policy, name, text, account))
+                self._try_create_iam_item(f"policy {name}", partial(self._create_policy, name, text, account))
             for name in plan.policies_needing_placeholder:
                 self._create_deny_all_placeholder(name, account)
             for name in plan.users:
-                if not self._try_create(f"user {name}", partial(self._create_user, name)):
+                if not self._try_create_iam_item(f"user {name}", partial(self._create_user, name)):
                     plan.keys.pop(name, None)
                     plan.withhold_access_keys([name], "was not imported")
             for name, group in self._export.groups.items():
-                if not self._try_create(f"group {name}", partial(self._create_group, name)):
+                if not self._try_create_iam_item(f"group {name}", partial(self._create_group, name)):
                     self._handle_missing_membership(name, group.members or ())
             self._create_external_identities()
             for name, key in plan.keys.items():
-                self._try_create(f"key {name}", partial(self._create_access_key, name, key))
+                self._try_create_iam_item(f"key {name}", partial(self._create_access_key, name, key))
 
-    def _try_create(self, what: str, create: Callable[[], object]) -> bool:
+    def _try_create_iam_item(self, what: str, create: Callable[[], object]) -> bool:
         with self._plan.record_refusal_as_loss(what):
             create()
         return what not in self._plan.losses
@@ -79,7 +79,7 @@ class UserImporter:
 
     def _create_policy(self, name: str, text: str, account: str) -> None:
         arn = f"arn:aws:iam::{account}:policy/{name}"
-        if (found := self._find_entity("Policy", name, PolicyArn=arn)) is None:
+        if (found := self._find_iam_entity("Policy", name, PolicyArn=arn)) is None:
             self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=text)
             self.created["policies"] += 1
         else:
@@ -97,7 +97,7 @@ class UserImporter:
         what = f"tokens of OpenID Connect that name the policy {name}"
         notes[what] = "they get the policies that exist in this cluster, and so may have more permissions than in MinIO"
         with suppress(Refused):  # the name is invalid in this cluster, or conflicts with another policy
-            if (found := self._find_entity("Policy", name, PolicyArn=arn)) is None:
+            if (found := self._find_iam_entity("Policy", name, PolicyArn=arn)) is None:
                 self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=_DENY_ALL_PLACEHOLDER)
             if found is None or self._fetch_policy_document(found) == _DENY_ALL_PLACEHOLDER:
                 notes[what] = (
@@ -109,7 +109,7 @@ class UserImporter:
         version = xml.required_child(self._call_iam_action("GetPolicyVersion", **which), "PolicyVersion")
         return unquote(version.value("Document") or "")
 
-    def _find_entity(self, kind: str, name: str, **which: str) -> xml.Node | None:
+    def _find_iam_entity(self, kind: str, name: str, **which: str) -> xml.Node | None:
         """Look up a `User`, `Group` or `Policy`, and return None if it does not exist.
 
         Raises Refused (NameTaken) if the existing name differs in letter case, because MinIO treats such names as
@@ -127,7 +127,7 @@ class UserImporter:
     def _ensure_user(self, name: str, path: str) -> bool:
         """Create a user, unless an earlier import has already created it. Return whether the user has the IAM path
         `path`."""
-        if (found := self._find_entity("User", name, UserName=name)) is None:
+        if (found := self._find_iam_entity("User", name, UserName=name)) is None:
             self._call_iam_action("CreateUser", UserName=name, Path=path)
             self.created["users"] += 1
             return True
@@ -163,7 +163,7 @@ class UserImporter:
 
     def _create_group(self, name: str) -> None:
         group = self._export.groups[name]
-        if self._find_entity("Group", name, GroupName=name) is None:
+        if self._find_iam_entity("Group", name, GroupName=name) is None:
             self._call_iam_action("CreateGroup", GroupName=name)
             self.created["groups"] += 1
         elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
@@ -177,7 +177,7 @@ class UserImporter:
         members = [member for member in group.members or () if member in self._users]
         for member in members:
             add = partial(self._call_iam_action, "AddUserToGroup", GroupName=name, UserName=member)
-            if not self._try_create(f"member {member} of group {name}", add):
+            if not self._try_create_iam_item(f"member {member} of group {name}", add):
                 self._handle_missing_membership(name, [member])
         self._attach_policies("Group", name, self._export.group_policies.get(name, ()), members)
 
@@ -190,7 +190,7 @@ class UserImporter:
         plan = self._plan
         for name, one in plan.stand_ins.items():
             what = f"{one.kind.lower()} {external_name_from_iam_path(one.path)}"
-            if not self._try_create(what, partial(self._create_external_identity, name, one, what)):
+            if not self._try_create_iam_item(what, partial(self._create_external_identity, name, one, what)):
                 plan.withhold_access_keys([name], "was not imported")
                 plan.record_missing_policies(
                     plan.stand_ins.keys() - plan.token_policies.keys(), one.policies or self._export.policies
@@ -206,7 +206,7 @@ class UserImporter:
         therefore disabled if it lacks a policy that may contain a Deny.
         """
         kind, which = one.kind, {f"{one.kind}Name": name}
-        if self._find_entity(kind, name, **which) is None:
+        if self._find_iam_entity(kind, name, **which) is None:
             self._call_iam_action(f"Create{kind}", Path=one.path, **which)
             self.created[f"{kind.lower()}s"] += 1
         else:
@@ -215,9 +215,9 @@ class UserImporter:
         lost = [
             each
             for each in one.policies or ()
-            if not self._try_create(f"policy {each} of {what}", partial(attach, each))
+            if not self._try_create_iam_item(f"policy {each} of {what}", partial(attach, each))
         ]
-        if one.policies is None or any(map(self._plan.may_deny, lost)):
+        if one.policies is None or any(map(self._plan.policy_may_contain_deny, lost)):
             inline = DISABLED if kind == "User" else DISABLED_GROUP
             self._call_iam_action(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
             remedy = f"to enable it, run `mc admin {kind.lower()} enable`"
@@ -234,7 +234,7 @@ class UserImporter:
 
     def _attach_policies(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:
         for policy in policies:
-            if not self._try_create(
+            if not self._try_create_iam_item(
                 f"policy {policy} of {kind.lower()} {name}", partial(self._attach_policy, kind, name, policy)
             ):
                 self._plan.record_missing_policies(users, [policy])
@@ -255,12 +255,12 @@ class UserImporter:
             self.created["keys"] += 1
         else:
             if key.is_active and "external" not in key.fields:  # LDAP or OpenID Connect may not be configured yet
-                self._require_key_works(name, key.fields["secret_key"])
+                self._require_access_key_works(name, key.fields["secret_key"])
             self.existing.append(f"key {name}")
         if not key.is_active:
             self._operator.send_json("PUT", f"/keys/{quote(name, safe='')}", {"active": False}).body()
 
-    def _require_key_works(self, access_key: str, secret_key: str) -> None:
+    def _require_access_key_works(self, access_key: str, secret_key: str) -> None:
         try:
             _fetch_account_id(replace(self._access, access_key=access_key, secret_key=secret_key, session_token=""))
         except Refused:

@@ -6,8 +6,8 @@ from typing import Literal, NamedTuple
 from api.core.access.external import (
     ExternalUser,
     LdapUser,
-    iam_name_for_external,
-    iam_path_for_external,
+    iam_name_for_external_identity,
+    iam_path_for_external_identity,
     web_user_from_claims,
 )
 from api.migration.minio.users.export import ExportedKey, IamExport
@@ -34,9 +34,11 @@ def plan_ldap_identities(export: IamExport) -> dict[str, ExternalIdentityPlaceho
         unreadable = dict.fromkeys(what.removeprefix(prefix) for what in export.unreadable if what.startswith(prefix))
         for dn, policies in {**mapping, **unreadable}.items():
             if "=" in dn and policies != () and dn not in export.users and dn not in export.groups:
-                new = ExternalIdentityPlaceholder("Group" if title == "group" else "User", iam_path_for_external(dn))
+                new = ExternalIdentityPlaceholder(
+                    "Group" if title == "group" else "User", iam_path_for_external_identity(dn)
+                )
                 # Merge the policies with those of other spellings of the same LDAP DN.
-                before = found.get(name := iam_name_for_external(dn), new).policies
+                before = found.get(name := iam_name_for_external_identity(dn), new).policies
                 found[name] = new._replace(policies=None if before is None or policies is None else before + policies)
     return found
 

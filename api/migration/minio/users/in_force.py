@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from api.core.access.policies.minio import has_deny
+from api.core.access.policies.minio import has_deny_statement
 from api.migration.minio.users.export import IamExport
 from api.operator.minio.config.variables import MinioVariables
 
@@ -33,7 +33,7 @@ _UNNORMALIZED_DN = re.compile(r"(^|,)[a-z]*[A-Z][A-Za-z]*=|(?<!\\), | =|= ")
 """Matches a DN that is not in the normalized form to which MinIO converts the DNs from the LDAP directory."""
 
 
-class EffectiveRecords(NamedTuple):
+class EffectiveIamRecords(NamedTuple):
     """The IAM records that were in effect in MinIO, and what was filtered out.
 
     `export` contains the records to import. `losses` lists each omitted record that may have been in effect, and
@@ -52,7 +52,7 @@ def is_ldap_enabled_in_variables(variables: MinioVariables) -> bool | None:
     return (bool(variables.get_text("IDENTITY_LDAP_SERVER_ADDR")) or None) if is_enabled is None else is_enabled
 
 
-def select_effective_records(export: IamExport, *, uses_ldap: bool | None) -> EffectiveRecords:
+def select_effective_iam_records(export: IamExport, *, uses_ldap: bool | None) -> EffectiveIamRecords:
     """Remove MinIO's local users, groups and keys from an export if MinIO uses LDAP.
 
     `uses_ldap` is None if MinIO's variables do not specify it. In that case, these records are removed and reported as
@@ -62,7 +62,7 @@ def select_effective_records(export: IamExport, *, uses_ldap: bool | None) -> Ef
     names = [*export.external, *export.group_policies, *(key.parent for key in export.keys.values())]
     has_dns = any("=" in name and name not in export.users and name not in export.groups for name in names)
     if uses_ldap is False or (uses_ldap is None and not has_dns):
-        return EffectiveRecords(
+        return EffectiveIamRecords(
             export, notes | ({"all users": _LDAP_UNKNOWN_MESSAGE} if uses_ldap is None and export.users else {}), {}
         )
     own_keys = [name for name, key in export.keys.items() if key.parent in export.users]
@@ -77,8 +77,8 @@ def select_effective_records(export: IamExport, *, uses_ldap: bool | None) -> Ef
         group_policies=_without_keys(export.group_policies, export.groups),
     )
     if uses_ldap:
-        return EffectiveRecords(rest, notes | dict.fromkeys(left_out, _IGNORED_WITH_LDAP_MESSAGE), {})
-    return EffectiveRecords(rest, notes, dict.fromkeys(left_out, _LDAP_SUSPECTED_MESSAGE))
+        return EffectiveIamRecords(rest, notes | dict.fromkeys(left_out, _IGNORED_WITH_LDAP_MESSAGE), {})
+    return EffectiveIamRecords(rest, notes, dict.fromkeys(left_out, _LDAP_SUSPECTED_MESSAGE))
 
 
 def _drop_misplaced_dn_attachments(export: IamExport) -> tuple[IamExport, dict[str, str]]:
@@ -91,7 +91,9 @@ def _drop_misplaced_dn_attachments(export: IamExport) -> tuple[IamExport, dict[s
     misplaced = {dn: names for dn, names in export.user_policies.items() if "=" in dn and dn not in export.users}
     notes, unreadable = dict[str, str](), dict(export.unreadable)
     for dn, names in misplaced.items():
-        may_deny = any(has_deny(export.policies.get(name, {})) or f"policy {name}" in unreadable for name in names)
+        may_deny = any(
+            has_deny_statement(export.policies.get(name, {})) or f"policy {name}" in unreadable for name in names
+        )
         reason = (
             "they are attached to an LDAP DN as if it were a local user, and newer MinIO releases ignore such "
             "attachments"

@@ -20,13 +20,25 @@ from typing import Any, NamedTuple
 import msgspec
 
 from api.client.s3 import server_reason_of
-from api.core.access.external import ExternalUser, WebUser, encode_user, iam_name_for_external, iam_path_for_external
+from api.core.access.external import (
+    ExternalUser,
+    WebUser,
+    encode_external_user,
+    iam_name_for_external_identity,
+    iam_path_for_external_identity,
+)
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import as_list, has_deny, is_administrator, mark_as_minio, unknown_actions
-from api.core.access.policies.minio_imports import describe_differences, drop_ignored_actions
+from api.core.access.policies.minio import (
+    as_list,
+    has_deny_statement,
+    is_administrator_policy,
+    mark_as_minio_policy,
+    unknown_actions,
+)
+from api.core.access.policies.minio_imports import describe_differences_from_minio, drop_actions_ignored_by_minio
 from api.migration.minio.users.export import ExportedKey, IamExport
 from api.migration.minio.users.external import ExternalIdentityPlaceholder, external_user_of_key, plan_ldap_identities
-from api.migration.minio.users.in_force import select_effective_records
+from api.migration.minio.users.in_force import select_effective_iam_records
 from cluster.errors import UNDECODABLE, Refused
 from cluster.identity import Credentials, why_credentials_invalid
 
@@ -73,12 +85,14 @@ class UserPlan:
     """
 
     def __init__(self, export: IamExport, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
-        export, self.notes, left_out = select_effective_records(export, uses_ldap=uses_ldap)
+        export, self.notes, left_out = select_effective_iam_records(export, uses_ldap=uses_ldap)
         self.export, self._root_user, self._now = export, root_user, now
         # Maps each difference between MinIO's and Trilith's policy evaluation to the policies that it affects.
         self._policies_by_difference = defaultdict[str, list[str]](list)
         self.policies: dict[str, str] = {}
-        self.built_in = _BUILT_IN_POLICY_ACTIONS.keys() - export.policies.keys() - self._unreadable_names("policy ")
+        self.built_in = (
+            _BUILT_IN_POLICY_ACTIONS.keys() - export.policies.keys() - self._names_of_unreadable_iam_items("policy ")
+        )
         self.keys: dict[str, PlannedKey] = {}
         self.losses = {**export.unreadable, **left_out}
         # The owner of each access key that is skipped because it seems to belong to a previous root user.
@@ -92,7 +106,7 @@ class UserPlan:
         self.users = [*self.keys]
         for name, key in export.keys.items():
             with self.record_refusal_as_loss(f"key {name}"):
-                self._plan_key(name, key)
+                self._plan_access_key(name, key)
         self._plan_groups()
         self._drop_keys_of_users_missing_a_deny()
         for difference, names in self._policies_by_difference.items():
@@ -106,13 +120,19 @@ class UserPlan:
         """The policies that are not imported so far and need a deny-all placeholder, so that a token that references
         them gets no permissions."""
         lost = (
-            one for one in (*self.export.policies, *self._unreadable_names("policy ")) if f"policy {one}" in self.losses
+            one
+            for one in (*self.export.policies, *self._names_of_unreadable_iam_items("policy "))
+            if f"policy {one}" in self.losses
         )
-        return [name for name in lost if name in _BUILT_IN_POLICY_ACTIONS or self.may_deny(name)]
+        return [name for name in lost if name in _BUILT_IN_POLICY_ACTIONS or self.policy_may_contain_deny(name)]
 
     def is_policy_missing_in_minio(self, policy: str) -> bool:
         """Return whether MinIO has no policy with exactly this name."""
-        return policy not in {*self.export.policies, *_BUILT_IN_POLICY_ACTIONS, *self._unreadable_names("policy ")}
+        return policy not in {
+            *self.export.policies,
+            *_BUILT_IN_POLICY_ACTIONS,
+            *self._names_of_unreadable_iam_items("policy "),
+        }
 
     @contextlib.contextmanager
     def record_refusal_as_loss(self, what: str) -> Iterator[None]:
@@ -129,13 +149,13 @@ class UserPlan:
         """Record that these users will not get these policies. If one of the policies may contain a Deny, the users get
         no access keys."""
         for policy in policies:
-            if self.may_deny(policy):
+            if self.policy_may_contain_deny(policy):
                 self.withhold_access_keys(
                     users, f"would have more permissions without the policy {policy}, which is missing"
                 )
 
-    def may_deny(self, policy: str) -> bool:
-        return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
+    def policy_may_contain_deny(self, policy: str) -> bool:
+        return f"policy {policy}" in self.export.unreadable or has_deny_statement(self.export.policies.get(policy, {}))
 
     def withhold_access_keys(self, users: Iterable[str], why: str) -> None:
         """Remove the access keys of these users from the plan, and report them as not imported."""
@@ -144,7 +164,7 @@ class UserPlan:
             with self.record_refusal_as_loss(f"key {access_key}"):
                 raise Refused("MissingDeny", f"its user {self.keys.pop(access_key).user} {why}")
 
-    def _unreadable_names(self, prefix: str) -> set[str]:
+    def _names_of_unreadable_iam_items(self, prefix: str) -> set[str]:
         return {what.removeprefix(prefix) for what in self.export.unreadable if what.startswith(prefix)}
 
     def _plan_policies(self) -> None:
@@ -153,7 +173,9 @@ class UserPlan:
         used = {name for mapping in mappings for names in mapping.values() for name in names}
         for name, document in export.policies.items():
             with self.record_refusal_as_loss(f"policy {name}"):
-                if _is_unmodified_built_in(name, document) or (name == "consoleAdmin" and is_administrator(document)):
+                if _is_unmodified_built_in_policy(name, document) or (
+                    name == "consoleAdmin" and is_administrator_policy(document)
+                ):
                     self.built_in.add(name)
                     continue
                 self.policies[name] = text = self._convert_policy(f"policy {name}", document)
@@ -166,20 +188,22 @@ class UserPlan:
                         "tokens that reference this built-in policy get no permissions from it, "
                         f"because the policy {name} differs only in letter case and hides it"
                     )
-        for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable_names("policy ")):
+        for name in sorted(
+            used - export.policies.keys() - self.built_in - self._names_of_unreadable_iam_items("policy ")
+        ):
             self.notes[f"policy {name}"] = "it is attached to a user or group, but does not exist in MinIO"
 
     def _convert_policy(self, what: str, document: Mapping[str, Any]) -> str:
         """Return the text to store in this cluster for one of MinIO's policies. Raises Refused (MalformedPolicy) if the
         policy is invalid."""
-        parse(mark_as_minio(document), "identity")
+        parse(mark_as_minio_policy(document), "identity")
         if any(one.get("Action") == [] for one in as_list(document.get("Statement"))):
             raise Refused("MalformedPolicy", "the policy has an empty Action, so MinIO cannot load it either")
-        for difference in dict.fromkeys(describe_differences(document)):
+        for difference in dict.fromkeys(describe_differences_from_minio(document)):
             self._policies_by_difference[difference].append(what)
-        return parse(mark_as_minio(drop_ignored_actions(document)), "identity").text
+        return parse(mark_as_minio_policy(drop_actions_ignored_by_minio(document)), "identity").text
 
-    def _plan_key(self, name: str, key: ExportedKey) -> None:
+    def _plan_access_key(self, name: str, key: ExportedKey) -> None:
         expires, of_root = _parse_expiry(key.expiration), key.parent not in self.export.users and not key.is_external
         if expires is not None and expires <= self._now:
             self.notes[f"key {name}"] = "the key has expired, and was not imported"
@@ -207,11 +231,11 @@ class UserPlan:
             fields["policy"] = json.loads(self._convert_policy(f"key {name}", document))
         user = name if of_root else key.parent
         if external is not None:
-            user, fields["external"] = self._plan_external_user(external), encode_user(external)
+            user, fields["external"] = self._plan_external_user(external), encode_external_user(external)
         self.keys[name] = PlannedKey(user, fields, key.status in ("on", "enabled"), of_root)
 
     def _plan_groups(self) -> None:
-        for name in self._unreadable_names("group "):
+        for name in self._names_of_unreadable_iam_items("group "):
             self.losses[f"group {name}"] += (
                 "; if the group is disabled in MinIO, its members have more permissions in this cluster"
             )
@@ -227,19 +251,20 @@ class UserPlan:
     def _plan_external_user(self, user: ExternalUser) -> str:
         """Plan the local user that represents an external user, and return its name."""
         self.stand_ins.setdefault(
-            iam_name_for_external(user), ExternalIdentityPlaceholder("User", iam_path_for_external(user))
+            iam_name_for_external_identity(user),
+            ExternalIdentityPlaceholder("User", iam_path_for_external_identity(user)),
         )
         if isinstance(user, WebUser):
-            self.token_policies[iam_name_for_external(user)] = user.policies
-        return iam_name_for_external(user)
+            self.token_policies[iam_name_for_external_identity(user)] = user.policies
+        return iam_name_for_external_identity(user)
 
     def _drop_keys_of_users_missing_a_deny(self) -> None:
         """Remove the access keys of users who would lack a Deny. An unreadable list of policies or members is assumed
         to contain every policy or every user."""
         export = self.export
-        every = [*export.policies, *self._unreadable_names("policy ")]
+        every = [*export.policies, *self._names_of_unreadable_iam_items("policy ")]
         holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]
-        for name in [*export.groups, *sorted(self._unreadable_names("group "))]:
+        for name in [*export.groups, *sorted(self._names_of_unreadable_iam_items("group "))]:
             members = [*(export.groups[name].members or ())] if name in export.groups else self.users
             holders.append((f"group {name}", members, export.group_policies.get(name, ())))
         for what, users, policies in holders:
@@ -247,7 +272,7 @@ class UserPlan:
             self.record_missing_policies(users, every if f"policies of {what}" in self.losses else lost)
 
 
-def _is_unmodified_built_in(name: str, document: Mapping[str, Any]) -> bool:
+def _is_unmodified_built_in_policy(name: str, document: Mapping[str, Any]) -> bool:
     """Return whether a policy is one of MinIO's built-in policies, with its original definition. MinIO's export
     includes the built-in policies."""
     statements = [one for one in as_list(document.get("Statement")) if isinstance(one, dict)]
@@ -260,7 +285,7 @@ def _is_unmodified_built_in(name: str, document: Mapping[str, Any]) -> bool:
     return (
         name in _BUILT_IN_POLICY_ACTIONS
         and is_general
-        and not has_deny(document)
+        and not has_deny_statement(document)
         and actions == {*_BUILT_IN_POLICY_ACTIONS[name].split()}
     )
 

@@ -1,7 +1,7 @@
 """Compares references, replicas and disks of a running cluster, and traces differences to the affected objects.
 
 Reference counts and usage counters are exact only in a snapshot of the metadata. `metaraft.check` compares them
-there, and `Comparison` takes the result as an argument.
+there, and `MetadataDiskComparison` takes the result as an argument.
 """
 
 from collections.abc import Mapping
@@ -12,7 +12,7 @@ import msgspec
 import trio
 
 from api.core.data.chunk_rows import ChunkKey
-from api.core.data.layout import WrongZone
+from api.core.data.layout import DiskInWrongZone
 from api.operator.admin.action import Admin
 from api.operator.admin.check.bookmarks import Bookmarks
 from api.operator.admin.check.orphans import Orphans, OrphanSearchProgress, find_old_orphans, is_moving_replicas
@@ -90,7 +90,7 @@ class Report(msgspec.Struct):
     lost: int = 0
     beyond: int = 0
     crowded: int = 0
-    wrong_zones: list[WrongZone] = []
+    wrong_zones: list[DiskInWrongZone] = []
     faults: list[ChunkFault] = []
     objects: list[AffectedObject] = []
     objects_affected: int = 0
@@ -128,7 +128,7 @@ class Report(msgspec.Struct):
         return self.counters == WrongCounters() and not (of_chunks or of_keys or self.mirrors or self.failed)
 
 
-class Comparison:
+class MetadataDiskComparison:
     """One comparison of a cluster's metadata with its disks.
 
     `counters` is None if the reference counts and usage counters could not be compared. `reading` is the finished
@@ -199,7 +199,7 @@ class Comparison:
         with suppress_refused("LevelTooLow"):
             await check.unlist_surplus_bad_replicas(excess)
         others = {chunk_key: fault for chunk_key, fault in self._faults.items() if chunk_key not in excess}
-        self._faults = others | await check.examine_chunks(excess)
+        self._faults = others | await check.find_chunk_faults(excess)
 
     async def _find_orphans(self) -> None:
         admin, nodes, limiter = self._admin, self._admin.nodes.up(), trio.CapacityLimiter(CONCURRENT_SCANS)

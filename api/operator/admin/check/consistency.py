@@ -33,7 +33,7 @@ The counts include all such chunks.
 """
 
 
-class Affected(msgspec.Struct, frozen=True):
+class ObjectLackingReplicas(msgspec.Struct, frozen=True):
     """An object version or unfinished upload with chunks that are `missing` or below the write quorum (`thin`).
 
     `upload_id` is set only for an upload. `ended` marks a version that exists only in bucket snapshots or in the
@@ -71,7 +71,7 @@ class Report(msgspec.Struct):
     silent: list[str] = []
     objects_missing: int = 0
     objects_thin: int = 0
-    objects: list[Affected] = []
+    objects: list[ObjectLackingReplicas] = []
     untraced: int = 0
     under_replicated: int = 0
     made: int = 0
@@ -117,7 +117,7 @@ async def check_consistency(admin: Admin, *, repair: bool = False, without: byte
         report.objects_thin += missing == 0
         if len(report.objects) < LISTED_MAX:
             name = reference.bucket, reference.key, listed_version_id(reference), reference.upload_id.hex()
-            report.objects.append(Affected(*name, missing, len(chunk_keys) - missing, reference.ended))
+            report.objects.append(ObjectLackingReplicas(*name, missing, len(chunk_keys) - missing, reference.ended))
 
     before = await admin.read_space()
     await check.scan(tally_chunk, repair=repair, everywhere=without is None)

@@ -18,7 +18,7 @@ import msgspec
 
 from api.core.data.chunk_rows import ChunkKey
 from api.operator.admin.action import Admin
-from api.operator.admin.check.comparison import AffectedObject, Comparison, describe_affected_object
+from api.operator.admin.check.comparison import AffectedObject, MetadataDiskComparison, describe_affected_object
 from api.operator.admin.check.replicas import ReplicaCheck
 from api.operator.admin.check.trace import find_referencing_objects
 from api.runtime.workers.throttle import throttled
@@ -42,25 +42,25 @@ _REFERENCES_PER_COMMAND = 1000
 _GONE_CODES = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
 
 
-class DeletionPlan(msgspec.Struct, frozen=True):
+class LostObjectDeletionPlan(msgspec.Struct, frozen=True):
     """A plan to permanently delete `objects`, because they reference lost `chunks`."""
 
     chunks: frozenset[ChunkKey]
     objects: list[AffectedObject]
 
 
-def plan_deletion(comparison: Comparison) -> DeletionPlan:
+def plan_lost_object_deletion(comparison: MetadataDiskComparison) -> LostObjectDeletionPlan:
     """Plan the deletion of the objects that a comparison has listed as lost.
 
     Raises Unavailable (DaemonsDown) if a chunk daemon did not respond to the comparison.
     """
     _require_all_daemons_responded(comparison.report.silent)
-    return DeletionPlan(comparison.lost_chunks, [one for one in comparison.report.objects if one.lost])
+    return LostObjectDeletionPlan(comparison.lost_chunks, [one for one in comparison.report.objects if one.lost])
 
 
 async def apply_deletion(
     admin: Admin,
-    plan: DeletionPlan,
+    plan: LostObjectDeletionPlan,
     on_deleted: Callable[[AffectedObject], object],
     on_locked: Callable[[AffectedObject, str], object],
 ) -> None:
@@ -82,7 +82,7 @@ async def apply_deletion(
     check = ReplicaCheck(admin)
     await check.read_space()
     for batch in batched(found, _OBJECTS_PER_SEARCH, strict=False):
-        faults = await check.examine_chunks(
+        faults = await check.find_chunk_faults(
             {chunk_key for _, chunk_keys in batch for chunk_key in chunk_keys}, thorough=True
         )
         _require_all_daemons_responded(check.silent)

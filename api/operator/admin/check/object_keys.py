@@ -10,7 +10,7 @@ import msgspec
 from api.client.names import Name
 from api.core.access.call import Call
 from api.core.access.principal import Principal
-from api.core.kms.registry import read_keys
+from api.core.kms.registry import read_named_keys
 from api.core.kms.service import KeyService
 from api.operator.admin.action import Admin
 from api.runtime.workers.throttle import throttled
@@ -33,7 +33,7 @@ class UndecryptableObject(msgspec.Struct):
     reason: str
 
 
-class ObjectKeyResults(msgspec.Struct):
+class KeyDecryptionResults(msgspec.Struct):
     """The result of decrypting object keys: how many were `decrypted`, and how many `failed`.
 
     `objects` lists the first failures. `unchecked` maps the name of each named key that could not be tried to the
@@ -47,10 +47,13 @@ class ObjectKeyResults(msgspec.Struct):
     lacks_cluster_key: bool = False  # not an error: some hosts have no cluster key, and verifying bytes needs none
 
 
-async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> ObjectKeyResults:
-    """Try to decrypt all object keys in `scope`. Keys whose named key was removed are reported by `Comparison`."""
-    read, meta = ObjectKeyResults(), admin.meta
-    used = {one.key.key_id: ALL_KEY_VERSIONS for one in await read_keys(meta) if one.key and one.used_versions}
+async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeyDecryptionResults:
+    """Try to decrypt all object keys in `scope`. Keys whose named key was removed are reported by
+    `MetadataDiskComparison`."""
+    read, meta = KeyDecryptionResults(), admin.meta
+    used = {
+        one.key.key_id: ALL_KEY_VERSIONS for one in await read_named_keys(meta) if one.key and one.used_key_versions
+    }
     if not used:
         return read
 
@@ -76,10 +79,10 @@ async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None)
 
 
 async def _try_decrypt_object_key(
-    keys: KeyService, one: ObjectWithMissingKey, encryption: Encryption, call: Call, read: ObjectKeyResults
+    keys: KeyService, one: ObjectWithMissingKey, encryption: Encryption, call: Call, read: KeyDecryptionResults
 ) -> None:
     try:
-        await (keys.unwrap_list_key(encryption, call) if encryption.list_key else keys.unwrap(encryption, call))
+        await (keys.unwrap_part_list_key(encryption, call) if encryption.list_key else keys.unwrap(encryption, call))
     except TrilithError as error:
         if isinstance(error, Corrupt) or error.code == "NamedKeyUnusable":
             read.failed += 1

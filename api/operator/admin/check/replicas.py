@@ -35,7 +35,7 @@ from api.operator.admin.check.bookmarks import Bookmarks, DiskStates, disk_state
 from api.runtime.workers.throttle import throttled
 from api.steward.repair.decoding import read_stripe
 from api.steward.repair.located import FileIdsByDisk, LocatedChunk
-from api.steward.repair.rebuild import find_quarantined, read_chunk
+from api.steward.repair.rebuild import find_quarantined_replicas, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from cluster.errors import Refused, Unavailable
@@ -147,7 +147,7 @@ class ReplicaCheck:
         self._names: dict[bytes, str] = {}
         self.awaited: dict[bytes, str] = {}
         self.layout = HardwareLayout(())
-        self.silent = set(admin.nodes.names_not_up())
+        self.silent = set(admin.nodes.names_of_daemons_not_up())
         self.scanned = ScanProgress()
 
     async def read_space(self) -> SpaceInfo:
@@ -185,7 +185,7 @@ class ReplicaCheck:
                 first = msgspec.structs.replace(query, cursor=cursors[number], slice_number=number)
                 async for page in self._meta.pages(first, throttled):
                     chunks = self._filter_to_excluded_disk(page.chunks, doubled)
-                    for one in await self._locate_and_repair(chunks, repair=repair, everywhere=everywhere):
+                    for one in await self._locate_and_repair_chunks(chunks, repair=repair, everywhere=everywhere):
                         visit(one)
                     if page.cursor is None:
                         del cursors[number]
@@ -213,7 +213,7 @@ class ReplicaCheck:
         doubled.update(one.row_id for one in chunks if sum(disk_id in at for at in one.file_holders) > 1)
         return chunks
 
-    async def _locate_and_repair(
+    async def _locate_and_repair_chunks(
         self, chunks: Sequence[ListedChunk], *, repair: bool, everywhere: bool
     ) -> list[LocatedChunk]:
         async with throttled():
@@ -222,7 +222,10 @@ class ReplicaCheck:
             # Count unlisted replicas only for under-replicated files. For other files they are surplus, such as the
             # replicas on a drained disk.
             unknown = [
-                (file, file.unlisted_disks(there)) for one in located for file in one.files if file.is_under_replicated
+                (file, file.disks_missing_from_metadata(there))
+                for one in located
+                for file in one.files
+                if file.is_under_replicated
             ]
             self.scanned.unregistered += sum(len(disks) for _, disks in unknown)
             if repair:
@@ -239,10 +242,10 @@ class ReplicaCheck:
         """
         disks, made = tuple(self._disks.values()), 0
         if lost := [one for one in located if one.confirmed_redundancy().state == "lost"]:
-            quarantined = await find_quarantined(disks, self._timings, lambda _disk_id: None)
+            quarantined = await find_quarantined_replicas(disks, self._timings, lambda _disk_id: None)
             for one in lost:
-                if quarantined.may_have(one.chunk):
-                    made += await self._repair.salvage(one, disks)
+                if quarantined.may_include_chunk(one.chunk):
+                    made += await self._repair.salvage_lost_chunk(one, disks)
         absent = frozenset(self.awaited)
         nearly_full = frozenset(node.disk_id for node in self._admin.nodes.status() if node.nearly_full)
         under_replicated = [one for one in located if one.expected_redundancy(absent).lacking]
@@ -269,7 +272,7 @@ class ReplicaCheck:
                 scanned.endangered += 1
                 if len(scanned.endangered_places) < ENDANGERED_MAX:
                     scanned.endangered_places.append(one.chunk.row_id)
-            if (fault := self._find_fault(one, {}, {})) is None:
+            if (fault := self._find_chunk_fault(one, {}, {})) is None:
                 return
             # Chunks whose only fault is replicas on a shared host or drive may fill only half of the suspects list, so
             # that they cannot displace lost chunks.
@@ -284,7 +287,7 @@ class ReplicaCheck:
         faults: dict[ChunkKey, ChunkFault] = {}
         for _ in range(RECHECKS if suspects else 0):
             await trio.sleep(SETTLE_S)
-            faults = await self.examine_chunks(suspects)
+            faults = await self.find_chunk_faults(suspects)
             suspects = [*faults]
             if not suspects:
                 break
@@ -315,7 +318,7 @@ class ReplicaCheck:
         reasons |= {one.name: one.reason or "I/O errors" for one in statuses if one and one.state == "failed"}
         return {node.name: reasons[node.name] for node in self._disks.values() if reasons.get(node.name)}
 
-    async def examine_chunks(
+    async def find_chunk_faults(
         self, chunk_keys: Iterable[ChunkKey], *, thorough: bool = False
     ) -> dict[ChunkKey, ChunkFault]:
         """Search all disks, and return the chunks among `chunk_keys` that are referenced and have a fault.
@@ -323,29 +326,37 @@ class ReplicaCheck:
         A chunk without a good replica is read if one of its replicas may be in quarantine. With `thorough`, such a
         chunk is always read, because replicas may be quarantined or replaced during the search.
         """
-        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._record_unresponsive)
+        quarantined = await find_quarantined_replicas(
+            tuple(self._disks.values()), self._timings, self._record_unresponsive_disk
+        )
         faults: dict[ChunkKey, ChunkFault] = {}
         for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             async with throttled():
                 chunks = await read_chunk_rows(self._meta, scheme, chunk_ids)
                 there = await self._find_files_on_disks(chunks, everywhere=True)
                 for chunk in chunks:
-                    if (fault := self._find_fault(LocatedChunk.of(chunk, there), there, quarantined.replicas)) is None:
+                    if (
+                        fault := self._find_chunk_fault(LocatedChunk.of(chunk, there), there, quarantined.replicas)
+                    ) is None:
                         continue
-                    if fault.lost and (thorough or quarantined.may_have(chunk)) and await self._is_readable(chunk):
+                    if (
+                        fault.lost
+                        and (thorough or quarantined.may_include_chunk(chunk))
+                        and await self._is_chunk_readable(chunk)
+                    ):
                         fault = msgspec.structs.replace(fault, readable=True, lost=False)
                     faults[chunk.row_id] = fault
         return faults
 
-    async def _is_readable(self, chunk: ListedChunk) -> bool:
+    async def _is_chunk_readable(self, chunk: ListedChunk) -> bool:
         if chunk.fragments:
             silent: set[bytes] = set()
             content = await read_stripe(LocatedChunk.of(chunk, {}), self._disks, self._timings, silent, everywhere=True)
             for disk_id in silent:
-                self._record_unresponsive(disk_id)
+                self._record_unresponsive_disk(disk_id)
             return content is not None
         disks = tuple(self._disks.values())
-        return await read_chunk(chunk, disks, self._timings, self._record_unresponsive) is not None
+        return await read_chunk(chunk, disks, self._timings, self._record_unresponsive_disk) is not None
 
     async def unlist_surplus_bad_replicas(self, chunk_keys: Iterable[ChunkKey]) -> None:
         """Remove disks without a good replica from the rows of chunks that have enough replicas on other disks.
@@ -356,7 +367,9 @@ class ReplicaCheck:
 
         Raises Refused (LevelTooLow) at feature level 1.
         """
-        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._record_unresponsive)
+        quarantined = await find_quarantined_replicas(
+            tuple(self._disks.values()), self._timings, self._record_unresponsive_disk
+        )
         for scheme, chunk_ids in batches_by_scheme(chunk_keys):
             async with throttled():
                 chunks = await read_chunk_rows(self._meta, scheme, chunk_ids)
@@ -367,12 +380,14 @@ class ReplicaCheck:
                         file, good = found.file, tuple(sorted(found.confirmed))
                         lacking = [disk for disk in file.holders if disk not in found.there]
                         sources = [self._disks[disk] for disk in good]
-                        if lacking and (not quarantined.may_have(file) or await self._repair.verify(file, sources)):
+                        if lacking and (
+                            not quarantined.may_include_chunk(file) or await self._repair.verify(file, sources)
+                        ):
                             excess += [SurplusReplica(file.chunk_id, disk, good) for disk in lacking]
                 for batch in batched(excess, IDS_PER_QUERY_MAX, strict=False):
                     await self._meta.commit(DropSurplusReplicas(scheme, batch))
 
-    def _find_fault(self, one: LocatedChunk, there: FileIdsByDisk, corrupt: FileIdsByDisk) -> ChunkFault | None:
+    def _find_chunk_fault(self, one: LocatedChunk, there: FileIdsByDisk, corrupt: FileIdsByDisk) -> ChunkFault | None:
         """Return the fault of a chunk, or None. `there` has the good files of each disk, and `corrupt` the corrupt
         ones."""
         chunk = one.with_current_holders()
@@ -382,7 +397,7 @@ class ReplicaCheck:
         if not lacking and found.state == "whole" and not crowded:
             return None
         quarantined = {(disk, name) for disk, name in lacking if name in corrupt.get(disk, ())}
-        others = [at.unlisted_disks(there) for at in one.files]
+        others = [at.disks_missing_from_metadata(there) for at in one.files]
         anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
         return ChunkFault(
             chunk_id=chunk.chunk_id.hex(),
@@ -414,10 +429,10 @@ class ReplicaCheck:
         there = await find_replicas(wanted, self._meta.deadline())
         for node, chunk_ids in wanted.items():
             if chunk_ids and node.disk_id not in there:
-                self._record_unresponsive(node.disk_id)
+                self._record_unresponsive_disk(node.disk_id)
         return there
 
-    def _record_unresponsive(self, disk_id: bytes) -> None:
+    def _record_unresponsive_disk(self, disk_id: bytes) -> None:
         node = self._disks.pop(disk_id, None)
         if node is not None:
             self.silent.add(node.name)

@@ -8,9 +8,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from api.core.events.notifications.lag import group_by_target
+from api.core.events.notifications.lag import group_subscriptions_by_target
 from api.core.feed.watch import read_feeds
-from api.core.operations.replication.states import link_states, read_links
+from api.core.operations.replication.states import read_replication_progress, replication_link_states
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.check.consistency import check_consistency
 from api.steward.orphans import PAGE_CHUNKS
@@ -43,7 +43,7 @@ class ResumePlan(Plan, frozen=True, kw_only=True):
     work: tuple[PausedWork, ...] = ()
 
 
-async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
+async def plan_cluster_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     """List the background work that is paused after a restore. With `checks`, also scan all chunks for objects that
     have lost their content."""
     if not (await admin.read_space()).paused:
@@ -72,7 +72,7 @@ async def plan_resume(admin: Admin, *, checks: bool) -> ResumePlan:
     )
 
 
-async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
+async def resume_paused_cluster(admin: Admin, plan: ResumePlan) -> None:
     """Resume the paused cluster. Raises Refused (ObjectsLost) if the plan found that resuming could lose data."""
     plan.raise_if_risky()
     await admin.meta.commit(ResumeCluster())
@@ -81,7 +81,10 @@ async def apply_resume(admin: Admin, plan: ResumePlan) -> None:
 async def _list_paused_outbound_work(admin: Admin) -> list[PausedWork]:
     """List the paused work that sends data to other systems."""
     meta, work = admin.meta, []
-    links, subscribed = link_states(await read_links(meta)), group_by_target(await read_feeds(meta))
+    links, subscribed = (
+        replication_link_states(await read_replication_progress(meta)),
+        group_subscriptions_by_target(await read_feeds(meta)),
+    )
     addresses = {}
     for target in (await meta.read_or_default(ListTargets(), TargetsFound(()))).targets:
         addresses[target.name] = f"{_server_url(target.url)}/{target.bucket}".rstrip("/")
@@ -122,7 +125,7 @@ async def _list_paused_internal_work(admin: Admin) -> list[PausedWork]:
 
 async def _has_orphans(admin: Admin) -> bool:
     """Return whether any disk stores a chunk that has no row in the metadata."""
-    for node in admin.nodes.responding():
+    for node in admin.nodes.responding_daemons():
         after, more = b"", True
         while more:
             ids, more = await node.list(after, PAGE_CHUNKS, deadline=admin.meta.deadline())

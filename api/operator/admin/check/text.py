@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from api.client.progress import escape_for_terminal
 from api.operator.admin.check import consistency
 from api.operator.admin.check.comparison import AffectedObject, Report
-from api.operator.admin.check.object_keys import ObjectKeyResults
+from api.operator.admin.check.object_keys import KeyDecryptionResults
 from api.operator.admin.check.replicas import ChunkFault
 from api.operator.admin.check.verification import VerificationTotals
 from api.runtime.http.timestamps import iso_time_in_seconds
@@ -21,55 +21,55 @@ _CHUNKS_SHOWN_MAX = 3
 """The maximum number of chunks that the text output lists for one object."""
 
 
-class Notice(str):
+class AdvisoryLine(str):
     """A line of advice or of information about the check. It goes to standard error, and is not part of the result."""
 
 
 def describe_report(report: Report, folder: str) -> Iterator[str]:
     """Yield the lines of a check report. `folder` is the cluster folder, for use in suggested commands."""
-    yield from describe_objects(report, report.objects)
+    yield from describe_affected_objects(report, report.objects)
     if report.objects_affected > SHOWN_MAX:
         yield f"... and {report.objects_affected - SHOWN_MAX} more; --json lists up to 100,000"
     for orphans in report.orphans:
         yield (
             f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
-            f"have been deleted: {_join_first_names(orphans.chunk_ids, orphans.replicas)}"
+            f"have been deleted: {_join_truncated_list(orphans.chunk_ids, orphans.replicas)}"
         )
     yield from (*_describe_wrong_counters(report.counters), *report.mirrors)
     yield from _describe_failed_disks(report)
     if report.continued_ms:
-        yield Notice(
+        yield AdvisoryLine(
             f"some results are from the interrupted check that started at {iso_time_in_seconds(report.continued_ms)}"
         )
     for wrong in report.wrong_zones:
         yield wrong.describe(folder)
     if report.crowded:
-        yield Notice(
+        yield AdvisoryLine(
             "the steward moves replicas that share a host or drive to other zones, "
             "if disks there are up and have free space"
         )
     for name in report.silent:
-        yield Notice(f"{name} did not respond: its replicas could not be checked")
+        yield AdvisoryLine(f"{name} did not respond: its replicas could not be checked")
     for what in report.unchecked:
-        yield Notice(f"not compared: {what}")
+        yield AdvisoryLine(f"not compared: {what}")
     if not report.orphans_compared:
-        yield Notice(
+        yield AdvisoryLine(
             "the search for orphans was skipped, because the steward has just created or moved replicas, or is paused"
         )
     if report.beyond:
-        yield Notice(
+        yield AdvisoryLine(
             f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas; --repair repairs them too"
         )
     if report.added or report.made:
         made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
-        yield Notice(f"{made} created, {added} added to the metadata")
+        yield AdvisoryLine(f"{made} created, {added} added to the metadata")
     for name, reason in report.unwritable.items():
-        yield Notice(f"the repair cannot store replicas on {name}: {escape_for_terminal(reason)}")
+        yield AdvisoryLine(f"the repair cannot store replicas on {name}: {escape_for_terminal(reason)}")
     for unread in report.read.unread if report.read else ():
-        yield Notice(
+        yield AdvisoryLine(
             f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {escape_for_terminal(unread.reason)}"
         )
-    yield from _describe_key_failures(report.read)
+    yield from _describe_decryption_failures(report.read)
     yield _describe_verification(report.read)
     yield _summary_line(report)
 
@@ -78,20 +78,20 @@ def _describe_failed_disks(report: Report) -> Iterator[str]:
     for name, reason in report.failed.items():
         yield f"the disk of {name} has failed: {escape_for_terminal(reason)}"
     if report.endangered:
-        yield Notice(
+        yield AdvisoryLine(
             "do not replace a failed disk that has the only copy of an object; "
             "first download the objects that it can still serve"
         )
 
 
-def _describe_key_failures(read: VerificationTotals | None) -> Iterator[str]:
-    keys = ObjectKeyResults() if read is None else read.keys
+def _describe_decryption_failures(read: VerificationTotals | None) -> Iterator[str]:
+    keys = KeyDecryptionResults() if read is None else read.keys
     for one in keys.objects[:SHOWN_MAX]:
         yield f"{object_display_name(one.object)}: cannot be decrypted: {escape_for_terminal(one.reason)}"
     if keys.lacks_cluster_key:
-        yield Notice("object keys were not checked, because this host has no cluster.key to decrypt them")
+        yield AdvisoryLine("object keys were not checked, because this host has no cluster.key to decrypt them")
     for name, reason in keys.unchecked.items():
-        yield Notice(
+        yield AdvisoryLine(
             f"could not check that the objects encrypted with the key {name} can be decrypted: "
             f"{escape_for_terminal(reason)}"
         )
@@ -165,7 +165,7 @@ def _summary_line(report: Report) -> str:
     return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
 
 
-def describe_objects(report: Report, objects: list[AffectedObject]) -> Iterator[str]:
+def describe_affected_objects(report: Report, objects: list[AffectedObject]) -> Iterator[str]:
     """Yield a line for each of the first `SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     # For a chunk that is still faulty, the description of its fault below replaces this "was corrupt" text.
     repaired = "" if report.silent or report.beyond else ", and is repaired"
@@ -185,7 +185,7 @@ def describe_objects(report: Report, objects: list[AffectedObject]) -> Iterator[
         yield f"{object_display_name(affected)}: {'; '.join(chunks)}"
 
 
-def object_display_name(one: AffectedObject | consistency.Affected | ObjectWithMissingKey) -> str:
+def object_display_name(one: AffectedObject | consistency.ObjectLackingReplicas | ObjectWithMissingKey) -> str:
     """Return the bucket, the key and the version or upload id of an object, as shown in a report."""
     version = (
         selector_version_id(VersionSelector(one.revision, one.stored_id))
@@ -252,6 +252,6 @@ def _describe_wrong_counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.past[:SHOWN_MAX]
 
 
-def _join_first_names(names: list[str], count: int) -> str:
+def _join_truncated_list(names: list[str], count: int) -> str:
     first = names[:_CHUNKS_SHOWN_MAX]
     return ", ".join(first) + (f" and {count - len(first)} more" if count > len(first) else "")

@@ -25,7 +25,7 @@ from api.core.data.chunk_rows import IDS_PER_QUERY_MAX, ChunkKey, batches_by_sch
 from api.operator.admin.action import Admin
 from api.operator.admin.check import bookmarks
 from api.operator.admin.check.bookmarks import Bookmarks, DiskStates, disk_states
-from api.operator.admin.check.object_keys import ObjectKeyResults
+from api.operator.admin.check.object_keys import KeyDecryptionResults
 from api.runtime.workers.throttle import throttled
 from api.steward.repair.decoding import encode_fragments, read_stripe
 from api.steward.repair.located import LocatedChunk
@@ -76,7 +76,7 @@ class VerificationTotals(msgspec.Struct):
     unread: list[UnverifiedReplicas] = []
     stripes: int = 0
     disagreeing: int = 0
-    keys: ObjectKeyResults = msgspec.field(default_factory=ObjectKeyResults)
+    keys: KeyDecryptionResults = msgspec.field(default_factory=KeyDecryptionResults)
 
 
 class _VerificationProgress(msgspec.Struct):
@@ -121,23 +121,27 @@ class Verification:
         disks = disk_states((await self._meta.read(GetSpace())).space)
         cursor: bytes | None = b""
         old = self._bookmarks.load("read", _VerificationProgress)
-        if old and old.disks == disks and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding()):
+        if (
+            old
+            and old.disks == disks
+            and old.unread.keys().isdisjoint(one.disk_id for one in self._nodes.responding_daemons())
+        ):
             self.total, cursor, self.read, self._unread = old.total, old.cursor, old.read, old.unread
             self.corrupt, self.disagreeing = dict(old.corrupt), {*old.disagreeing}
         else:
-            self.total = await self._count_bytes()
+            self.total = await self._count_bytes_to_verify()
         self._progress.start("verifying", self.total)
         self._progress.add(self.read.bytes)
         while cursor is not None:
             async with open_unwrapping_nursery() as workers:
-                cursor = await self._queue_next_batch(workers, cursor)
+                cursor = await self._queue_next_chunk_batch(workers, cursor)
             faults = [*self.corrupt.items()], [*self.disagreeing]
             self._bookmarks.update(
                 "read", _VerificationProgress(disks, self.total, cursor, self.read, self._unread, *faults)
             )
         self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
 
-    async def _count_bytes(self) -> int:
+    async def _count_bytes_to_verify(self) -> int:
         self._progress.start("counting", None)
         total = 0
         async with aclosing(self._chunk_pages(b"")) as pages:
@@ -149,7 +153,7 @@ class Verification:
         self._listed.clear()
         return total
 
-    async def _queue_next_batch(self, workers: trio.Nursery, start: bytes) -> bytes | None:
+    async def _queue_next_chunk_batch(self, workers: trio.Nursery, start: bytes) -> bytes | None:
         """Queue the next batch of chunks, each for verification on every disk that stores it. Return the cursor of the
         following batch."""
         queues: dict[bytes, trio.MemorySendChannel[list[_FileToVerify]]] = {}
@@ -178,9 +182,9 @@ class Verification:
     async def _compare_fragments(self, stripe: ListedChunk) -> None:
         """Encode a stripe's chunk again, and compare the resulting fragment ids with the stored ones.
 
-        A stripe that cannot be read is skipped; `Comparison` reports it.
+        A stripe that cannot be read is skipped; `MetadataDiskComparison` reports it.
         """
-        disks = {node.disk_id: node for node in self._nodes.responding()}
+        disks = {node.disk_id: node for node in self._nodes.responding_daemons()}
         async with throttled(sleep_per_step=1.0):
             content = await read_stripe(LocatedChunk.of(stripe, {}), disks, self._timings, set())
             if content is not None:
@@ -196,14 +200,14 @@ class Verification:
     async def _verify_disk(
         self, disk_id: bytes, name: str, queued: trio.MemoryReceiveChannel[list[_FileToVerify]]
     ) -> None:
-        node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
+        node = next((node for node in self._nodes.responding_daemons() if node.disk_id == disk_id), None)
         if node is None:
             self._unread.setdefault(disk_id, UnverifiedReplicas(name, "the chunk daemon did not respond"))
         async for batch in queued:
             left = batch
             while left and node is not None and disk_id not in self._unread:
                 try:
-                    verdicts = await self._verify_with_retries(node, left)
+                    verdicts = await self._verify_files_with_retries(node, left)
                 except TrilithError as error:
                     self._unread[disk_id] = UnverifiedReplicas(name, _describe_error(error))
                 else:
@@ -214,7 +218,7 @@ class Verification:
                 self._unread[disk_id].replicas += len(left)
                 self._progress.add(sum(chunk.size for chunk in left))
 
-    async def _verify_with_retries(self, node: ChunkClient, chunks: Sequence[_FileToVerify]) -> Sequence[Verdict]:
+    async def _verify_files_with_retries(self, node: ChunkClient, chunks: Sequence[_FileToVerify]) -> Sequence[Verdict]:
         """Have a daemon verify chunks, and return its result for each chunk. The results may cover only the first few
         chunks.
 

@@ -21,7 +21,7 @@ class DiskAdditionPlan(Plan, frozen=True):
     returns: bool = False
 
 
-def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> DiskAdditionPlan:
+def plan_disk_addition(config: Config, disks: Collection[Disk], disk: Disk) -> DiskAdditionPlan:
     """Plan to add `disk` to `disks`, which include the removed disks.
 
     Raises Refused (DiskExists) if a different disk is in use under the same node name.
@@ -38,7 +38,7 @@ def plan_addition(config: Config, disks: Collection[Disk], disk: Disk) -> DiskAd
     return DiskAdditionPlan(disk, returns=known is not None, warnings=tuple(zone_warnings(config, disks, disk)))
 
 
-async def apply_addition(meta: MetaCalls, plan: DiskAdditionPlan) -> None:
+async def apply_disk_addition(meta: MetaCalls, plan: DiskAdditionPlan) -> None:
     """Register the planned disk in the metadata, and restore it if it was removed earlier."""
     await meta.commit(RegisterDisk(plan.disk))
     # Restore the disk last, because a retry after an interruption detects unfinished work by the disk's state

@@ -9,9 +9,9 @@ from api.core.data.space import disks_in_use, disks_of_node
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.disks.movement import (
     DataMovement,
-    estimate_drain,
-    why_coding_is_unsupported,
+    estimate_drain_movement,
     why_disk_is_needed,
+    why_disks_cannot_hold_schemes,
     zone_warnings,
 )
 from chunkd.protocol.client import ChunkClient
@@ -42,7 +42,7 @@ class DiskChangePlan(Plan, frozen=True):
     capacity: int | None = None
 
 
-async def plan_change(
+async def plan_disk_change(
     admin: Admin, name: str, *, weight: int | None = None, zone: str | None = None, capacity: int | None = None
 ) -> DiskChangePlan:
     """Plan to set the weight, the zone or the capacity of the disk `name`.
@@ -56,7 +56,11 @@ async def plan_change(
     if capacity is not None:
         _daemon_for_capacity_change(admin, disk, capacity)
     moved, risk = await _assess_emptying_disk(admin, disk) if weight == 0 else (DataMovement(), None)
-    if risk is None and zone is not None and (reason := await why_coding_is_unsupported(admin, info.disks, changed)):
+    if (
+        risk is None
+        and zone is not None
+        and (reason := await why_disks_cannot_hold_schemes(admin, info.disks, changed))
+    ):
         risk = Risk("CodingNotCarried", reason, _ADVICE)
     warnings = () if zone is None else tuple(zone_warnings(admin.config, info.disks, changed))
     command = None if weight is None and zone is None else ChangeDisk(disk.disk_id, weight=weight, zone=zone)
@@ -74,7 +78,7 @@ async def plan_drain(admin: Admin, name: str, *, cancel: bool = False) -> DiskCh
     return DiskChangePlan(replace(disk, state=command.state), command, moved, risk=risk)
 
 
-async def apply_change(admin: Admin, plan: DiskChangePlan, *, force: bool = False) -> None:
+async def apply_disk_change(admin: Admin, plan: DiskChangePlan, *, force: bool = False) -> None:
     """Apply a planned change to a disk.
 
     Raises Refused (CannotDrain, CodingNotCarried) if the plan has a risk and `force` is false, and Unavailable
@@ -115,7 +119,7 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
 
 
 async def _assess_emptying_disk(admin: Admin, disk: Disk) -> tuple[DataMovement, Risk | None]:
-    moved = await estimate_drain(admin, disk.disk_id)
+    moved = await estimate_drain_movement(admin, disk.disk_id)
     reason = await why_disk_is_needed(admin, disk, moved.bytes)
     return moved, None if reason is None else Risk("CannotDrain", reason, _ADVICE)
 

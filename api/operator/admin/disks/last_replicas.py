@@ -44,7 +44,7 @@ def has_replica(chunk: ListedChunk) -> bool:
     return chunk_redundancy(chunk.scheme, chunk.file_holders).state != "lost"
 
 
-async def undo_removal_if_needed(
+async def undo_disk_removal_if_unsafe(
     meta: MetaCalls,
     disks: Iterable[bytes],
     others: tuple[bytes, ...] = (),

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import trio
 
-from api.core.data.layout import responding_capacity
+from api.core.data.layout import capacity_of_responding_disks
 from api.core.data.nodes import Nodes, NodeState
 from api.core.data.space import disks_in_use, host_of_disk
 from api.operator.admin.schema import DiskList, ListedDisk
@@ -15,7 +15,7 @@ from metaraft.protocol.model import Disk, SpaceInfo
 async def list_disks(meta: MetaClient, nodes: Nodes) -> DiskList:
     """List all disks in use, with their total capacity."""
     info = await nodes.space.read(since=trio.current_time())
-    return DiskList(list(describe_disks(info, nodes.status(), meta.state_time_ms)), responding_capacity(nodes))
+    return DiskList(list(describe_disks(info, nodes.status(), meta.state_time_ms)), capacity_of_responding_disks(nodes))
 
 
 def describe_disks(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[ListedDisk]:

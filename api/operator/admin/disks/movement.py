@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 import msgspec
 
 from api.core.data.chunk_sample import read_chunk_sample
-from api.core.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
+from api.core.data.coding.bucket_schemes import buckets_by_scheme, storage_schemes_in_use
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import DiskLocation, HardwareLayout
 from api.operator.admin.action import Admin
@@ -39,10 +39,12 @@ class DataMovement(msgspec.Struct):
         return f"{text}, in about {human_seconds(max(60, self.bytes / max(1, ceiling)))} at limits.repair_bytes_per_s"
 
 
-async def estimate_drain(admin: Admin, disk_id: bytes) -> DataMovement:
+async def estimate_drain_movement(admin: Admin, disk_id: bytes) -> DataMovement:
     """Estimate the replicas that must be copied before a disk can be removed: all replicas on that disk."""
     query = ListChunks(disks=(disk_id,))
-    return await _estimate_from_sample(admin, query, lambda chunk: sum(disk_id in file.holders for file in chunk.files))
+    return await _estimate_movement_from_sample(
+        admin, query, lambda chunk: sum(disk_id in file.holders for file in chunk.files)
+    )
 
 
 async def estimate_rebalancing(admin: Admin, *changed: Disk) -> DataMovement:
@@ -56,10 +58,10 @@ async def estimate_rebalancing(admin: Admin, *changed: Disk) -> DataMovement:
         )
         return len(then - now - {*chunk.holders})
 
-    return await _estimate_from_sample(admin, ListChunks(), count_moves)
+    return await _estimate_movement_from_sample(admin, ListChunks(), count_moves)
 
 
-async def _estimate_from_sample(
+async def _estimate_movement_from_sample(
     admin: Admin, query: ListChunks, count_moves: Callable[[ListedChunk], int]
 ) -> DataMovement:
     admin.progress.start("chunks", None)
@@ -89,7 +91,7 @@ async def why_disk_is_needed(admin: Admin, disk: Disk, size: int) -> str | None:
         return f"only {disks} new chunks, but bucket {bucket} needs {plural(copies, 'copy', 'copies')} of each chunk"
     if copies > 1 and (reason := why_zone_redundancy_is_lost(info, disk)):
         return reason
-    if reason := await why_coding_is_unsupported(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
+    if reason := await why_disks_cannot_hold_schemes(admin, info.disks, msgspec.structs.replace(disk, weight=0)):
         return reason
     working = {
         state.disk_id: state.status.bytes_free
@@ -171,7 +173,7 @@ async def highest_copy_count(admin: Admin) -> tuple[int, str]:
     return max(((scheme_for_part(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
 
 
-async def why_coding_is_unsupported(admin: Admin, disks: Collection[Disk], changed: Disk) -> str | None:
+async def why_disks_cannot_hold_schemes(admin: Admin, disks: Collection[Disk], changed: Disk) -> str | None:
     """Return the reason why the disks would be insufficient for a bucket's erasure coding or a storage class after the
     change of one disk, or None.
 
@@ -181,9 +183,9 @@ async def why_coding_is_unsupported(admin: Admin, disks: Collection[Disk], chang
     after = _disks_after_change(disks, changed)
 
     def fragments_that_fit(scheme: ErasureCoded, some: Collection[Disk]) -> int:
-        return Zones.from_disks(some).fragments_max(scheme, [disk.disk_id for disk in writable_disks(some, 0)])
+        return Zones.from_disks(some).storable_fragments_max(scheme, [disk.disk_id for disk in writable_disks(some, 0)])
 
-    for scheme, names in (await schemes_in_use(admin.meta)).items():
+    for scheme, names in (await storage_schemes_in_use(admin.meta)).items():
         if (
             isinstance(scheme, ErasureCoded)
             and (reason := unsupported_coding_reason(scheme, after))

@@ -17,9 +17,13 @@ from api.operator.admin.disks.last_replicas import (
     find_chunks_on_other_disks,
     has_replica,
     removed_disks,
-    undo_removal_if_needed,
+    undo_disk_removal_if_unsafe,
 )
-from api.operator.admin.disks.movement import why_coding_is_unsupported, why_disk_is_needed, why_zone_redundancy_is_lost
+from api.operator.admin.disks.movement import (
+    why_disk_is_needed,
+    why_disks_cannot_hold_schemes,
+    why_zone_redundancy_is_lost,
+)
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.commands.disks import RemoveDisk
@@ -69,11 +73,11 @@ async def plan_removal(admin: Admin, name: str) -> DiskRemovalPlan:
 async def plan_removal_of_disk(admin: Admin, disk: Disk) -> DiskRemovalPlan:
     """Plan the removal of a disk in use."""
     report, others = await find_chunks_on_other_disks(admin, disk.disk_id, disk.node)
-    info, serves = await admin.read_space(), _is_serving(admin, disk)
+    info, serves = await admin.read_space(), _is_disk_working(admin, disk)
     # Check only an active disk with a weight. For a draining disk or one with weight 0, the command that drained it has
     # already checked that the other disks suffice.
     needed = await why_disk_is_needed(admin, disk, 0) if serves and disk.state == "active" and disk.weight else None
-    warning = why_zone_redundancy_is_lost(info, disk) or await why_coding_is_unsupported(
+    warning = why_zone_redundancy_is_lost(info, disk) or await why_disks_cannot_hold_schemes(
         admin, info.disks, replace(disk, state="removed")
     )
     if not warning and not serves and report.chunks and (reason := await why_disk_is_needed(admin, disk, 0)):
@@ -82,7 +86,7 @@ async def plan_removal_of_disk(admin: Admin, disk: Disk) -> DiskRemovalPlan:
     return replace(plan, risk=_removal_risk(plan))
 
 
-async def apply_removal(admin: Admin, plan: DiskRemovalPlan, *, lose_chunks: bool = False) -> None:
+async def apply_disk_removal(admin: Admin, plan: DiskRemovalPlan, *, lose_chunks: bool = False) -> None:
     """Remove the disk, or complete an interrupted removal.
 
     Raises Refused: DisksChanged if the other disks have changed since the plan; and, unless `lose_chunks` is set,
@@ -98,10 +102,10 @@ async def apply_removal(admin: Admin, plan: DiskRemovalPlan, *, lose_chunks: boo
     def is_durable(chunk: ListedChunk) -> bool:
         return zones.is_stored_durably(chunk.scheme, chunk.file_holders)
 
-    is_safe = is_durable if disk is not None and _is_serving(admin, disk) else has_replica
+    is_safe = is_durable if disk is not None and _is_disk_working(admin, disk) else has_replica
     if disk is not None:
         await admin.meta.commit(RemoveDisk(disk.disk_id, plan.others))
-    if not lose_chunks and await undo_removal_if_needed(admin.meta, removed, plan.others, is_safe):
+    if not lose_chunks and await undo_disk_removal_if_unsafe(admin.meta, removed, plan.others, is_safe):
         raise last_replicas_error(plan.name)
 
 
@@ -115,7 +119,7 @@ def last_replicas_error(name: str) -> Refused:
     )
 
 
-def _is_serving(admin: Admin, disk: Disk) -> bool:
+def _is_disk_working(admin: Admin, disk: Disk) -> bool:
     """Return whether the disk's daemon responds and the disk has not failed."""
     states = [state for state in admin.nodes.status() if state.disk_id == disk.disk_id and state.connected]
     return any(state.status is not None and state.status.state != "failed" for state in states)

@@ -15,10 +15,14 @@ import msgspec
 from api.core.data.space import disks_in_use, disks_of_node
 from api.operator.admin.action import Admin, Plan, Risk
 from api.operator.admin.check.consistency import Report
-from api.operator.admin.disks.last_replicas import find_chunks_on_other_disks, removed_disks, undo_removal_if_needed
+from api.operator.admin.disks.last_replicas import (
+    find_chunks_on_other_disks,
+    removed_disks,
+    undo_disk_removal_if_unsafe,
+)
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused
-from cluster.local.hints import repair_command
+from cluster.local.hints import replica_repair_command
 from cluster.text import plural
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.model import Disk
@@ -38,7 +42,7 @@ class DiskReplacementPlan(Plan, frozen=True):
     others: tuple[bytes, ...]
 
 
-async def plan_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None = None) -> DiskReplacementPlan:
+async def plan_disk_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None = None) -> DiskReplacementPlan:
     """Plan to replace the registered disk of a daemon with the disk that the daemon currently uses.
 
     Raises Refused if no registered disk matches (NoSuchDisk) or several do (WhichDisk).
@@ -66,7 +70,7 @@ async def plan_replacement(admin: Admin, node: ChunkdConfig, disk_id: str | None
     )
 
 
-async def apply_replacement(
+async def apply_disk_replacement(
     admin: Admin, plan: DiskReplacementPlan, disk_id: bytes, *, lose_chunks: bool = False
 ) -> None:
     """Register the disk `disk_id` as the replacement of the old disk.
@@ -87,16 +91,16 @@ async def apply_replacement(
         new = msgspec.structs.replace(plan.old, disk_id=disk_id, node=plan.name, state="active")
         await admin.meta.commit(ReplaceDisk(old, new, plan.others))
     if not lose_chunks:
-        await _undo_if_last_replicas(admin, plan.name, [old], plan.others)
+        await _restore_disk_with_last_replicas(admin, plan.name, [old], plan.others)
 
 
-async def complete_replacement(admin: Admin, node: ChunkdConfig) -> None:
+async def finish_interrupted_replacement(admin: Admin, node: ChunkdConfig) -> None:
     """Complete a replacement that may have been interrupted after its commit.
 
     Raises Refused (LastCopies) if a replaced disk had to be restored because it has the last replica of a chunk.
     """
     replaced = removed_disks(await admin.read_space(), node.name, bytes.fromhex(node.disk_id))
-    await _undo_if_last_replicas(admin, node.name, replaced, ())
+    await _restore_disk_with_last_replicas(admin, node.name, replaced, ())
 
 
 def current_disk_id(admin: Admin, name: str) -> bytes | None:
@@ -105,7 +109,7 @@ def current_disk_id(admin: Admin, name: str) -> bytes | None:
     return state.status.disk_id if state.connected and state.status is not None else None
 
 
-def describe_loss(report: Report) -> str:
+def describe_objects_at_risk(report: Report) -> str:
     """Describe how many objects would be lost with the old disk."""
     objects = plural(report.objects_missing, "object or upload has", "objects or uploads have")
     return f"{objects} chunks whose last good replica is on the old disk"
@@ -117,20 +121,22 @@ def _replacement_risk(report: Report, name: str, old: Disk, folder: str) -> Risk
     down = f"{', '.join(report.silent)} did not respond, and may have replicas: start them. " if report.silent else ""
     return Risk(
         "LastCopies",
-        f"{describe_loss(report)} of {name}, {old.disk_id.hex()}",
+        f"{describe_objects_at_risk(report)} of {name}, {old.disk_id.hex()}",
         f"{down}Mount the old disk again, or a copy of it, and run this command again if {name} does not start "
-        f"automatically; then {repair_command(folder)} creates replicas of the chunks, and the disk can be replaced. "
-        "Or accept the loss with --lose-chunks",
+        f"automatically; then {replica_repair_command(folder)} creates replicas of the chunks, "
+        "and the disk can be replaced. Or accept the loss with --lose-chunks",
     )
 
 
-async def _undo_if_last_replicas(admin: Admin, name: str, replaced: list[bytes], others: tuple[bytes, ...]) -> None:
+async def _restore_disk_with_last_replicas(
+    admin: Admin, name: str, replaced: list[bytes], others: tuple[bytes, ...]
+) -> None:
     """Restore a replaced disk if it has the last replica of a chunk, and then raise Refused (LastCopies)."""
-    restored = await undo_removal_if_needed(admin.meta, replaced, others)
+    restored = await undo_disk_removal_if_unsafe(admin.meta, replaced, others)
     if restored is not None:
         raise Refused(
             "LastCopies",
             f"the metadata lists only the old disk of {name}, {restored.hex()}, for some chunks, so that disk is "
-            f"registered again. {repair_command(admin.config.base)} searches the other disks for these chunks; "
+            f"registered again. {replica_repair_command(admin.config.base)} searches the other disks for these chunks; "
             "then run this command again. Or accept the loss with --lose-chunks",
         )

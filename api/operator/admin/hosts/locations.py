@@ -138,7 +138,7 @@ def find_lost_host(
     return lost
 
 
-def why_replacement_is_weaker(
+def why_new_disks_protect_less(
     lost: LostHost, zone: str, count: int, disks: Collection[Disk], buckets: Mapping[Scheme, list[str]]
 ) -> str | None:
     """Return the reason why `count` new disks in `zone` protect a bucket less than the lost host's disks, or None."""
@@ -168,7 +168,7 @@ def require_unshared_member_keys(
             )
 
 
-async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> None:
+async def publish_chunk_daemon_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> None:
     """Store the address of each configured chunk daemon with its disk in the metadata. Other hosts need the addresses,
     because their cluster.toml has no sections for these daemons."""
     for node in config.chunkd:

@@ -16,9 +16,9 @@ import trio
 
 from api.core.data.nodes import NodeState
 from api.operator.admin.action import Admin
-from api.operator.admin.disks.last_replicas import undo_removal_if_needed
-from api.operator.admin.disks.movement import estimate_drain, highest_copy_count, why_coding_is_unsupported
-from api.operator.admin.disks.remove import apply_removal, last_replicas_error, plan_removal_of_disk
+from api.operator.admin.disks.last_replicas import undo_disk_removal_if_unsafe
+from api.operator.admin.disks.movement import estimate_drain_movement, highest_copy_count, why_disks_cannot_hold_schemes
+from api.operator.admin.disks.remove import apply_disk_removal, last_replicas_error, plan_removal_of_disk
 from api.operator.admin.hosts.locations import MemberLocation
 from api.operator.admin.hosts.removal_plan import HostRemovalPlan, plan_removal
 from api.steward.host_sync.registration import read_registry, revoke_host_keys
@@ -50,7 +50,7 @@ async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberLoc
     free = {
         state.disk_id: max(0, state.status.bytes_free - admin.config.limits.disk_reserve_bytes)
         for state in admin.nodes.status()
-        if state.status is not None and _is_working(state)
+        if state.status is not None and _is_node_working(state)
     }
     copies, _ = await highest_copy_count(admin)
     registry = await read_registry(admin.config, admin.meta.client)
@@ -58,12 +58,12 @@ async def plan_host_removal(admin: Admin, host: str, members: Sequence[MemberLoc
     disks = list(info.disks)
     for disk in plan.disks:
         closed = msgspec.structs.replace(disk, weight=0)
-        if reason := await why_coding_is_unsupported(admin, disks, closed):
+        if reason := await why_disks_cannot_hold_schemes(admin, disks, closed):
             raise Refused("HostNeeded", f"without {plan.host}, {reason}. Add a host first, or replace this one")
         disks[disks.index(disk)] = closed
     for pool in {disk.pool for disk in plan.disks}:
         own = [disk for disk in plan.disks if disk.pool == pool]
-        size = sum([(await estimate_drain(admin, disk.disk_id)).bytes for disk in own])
+        size = sum([(await estimate_drain_movement(admin, disk.disk_id)).bytes for disk in own])
         if (free_bytes := sum(free.get(disk.disk_id, 0) for disk in writable_disks(disks, pool))) < size:
             reason = (
                 f"the other disks would have to store {human_bytes(size)} more, "
@@ -87,7 +87,7 @@ async def apply_host_removal(
     `hand_over`.
     """
     for disk in plan.disks:
-        if not _is_serving(admin, disk):
+        if not _is_disk_working(admin, disk):
             # If a disk cannot be removed safely, fail now, before anything is changed.
             (await plan_removal_of_disk(admin, disk)).raise_if_risky(accepted=lose_chunks)
     for disk in plan.disks:
@@ -100,7 +100,7 @@ async def apply_host_removal(
     # An earlier run may have been interrupted between the removal of a disk and this check for last replicas.
     removed = {disk.disk_id: disk.node for disk in (await admin.read_space()).disks if disk.node in plan.chunkds}
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
-    if not lose_chunks and (restored := await undo_removal_if_needed(admin.meta, sorted(earlier))) is not None:
+    if not lose_chunks and (restored := await undo_disk_removal_if_unsafe(admin.meta, sorted(earlier))) is not None:
         raise last_replicas_error(removed[restored])
     # Pass only the chunk daemons whose keys are still active. That way, the keys of a successor member that never
     # finished joining are revoked too.
@@ -118,11 +118,11 @@ async def _remove_disk_when_drained(
     while True:
         info = await admin.read_space()
         left = None if info.repair is None else info.repair.draining.get(disk.disk_id)
-        serves = _is_serving(admin, disk)
+        serves = _is_disk_working(admin, disk)
         if left == 0 or not serves:
             try:
                 removal = await plan_removal_of_disk(admin, msgspec.structs.replace(disk, state="draining"))
-                await apply_removal(admin, removal, lose_chunks=lose_chunks and not serves)
+                await apply_disk_removal(admin, removal, lose_chunks=lose_chunks and not serves)
             except Refused:
                 if not serves:  # on a working disk, a late upload has added a chunk; keep draining
                     raise
@@ -135,9 +135,9 @@ async def _remove_disk_when_drained(
         await trio.sleep(POLL_S)
 
 
-def _is_serving(admin: Admin, disk: Disk) -> bool:
-    return any(state.disk_id == disk.disk_id and _is_working(state) for state in admin.nodes.status())
+def _is_disk_working(admin: Admin, disk: Disk) -> bool:
+    return any(state.disk_id == disk.disk_id and _is_node_working(state) for state in admin.nodes.status())
 
 
-def _is_working(state: NodeState) -> bool:
+def _is_node_working(state: NodeState) -> bool:
     return state.connected and not state.silent and state.status is not None and state.status.state != "failed"

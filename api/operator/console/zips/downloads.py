@@ -90,7 +90,7 @@ class ZipDownloads:
         self._most = memory_budget.zips_max(limits)
         self._running = 0
 
-    async def plan(self, request: Request) -> Response:
+    async def plan_download(self, request: Request) -> Response:
         """Check that each selected object can be read, and return a `ZipPlan` with the download ticket.
 
         Raises Refused: MalformedJSON for an invalid body, TooManyEntries if the selection is too large, or the error of
@@ -125,7 +125,7 @@ class ZipDownloads:
         plan.unreadable.sort(key=lambda one: one.key)
         without = selection.without | {one.key for one in plan.unreadable}
         text = msgspec.json.encode(msgspec.structs.replace(selection, without=without)).decode()
-        plan.ticket = f"{_sign_ticket(request, text)} {text}"
+        plan.ticket = f"{_sign_download_ticket(request, text)} {text}"
         return json_response(200, plan)
 
     async def download(self, request: Request) -> Response:
@@ -137,7 +137,7 @@ class ZipDownloads:
         # Allow four times the selection's size, because percent-encoding enlarges the ticket.
         form = await read_small_body(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
         proof, _, text = parse_query(form).get("ticket", "").partition(" ")
-        if not hmac.compare_digest(proof.encode(), _sign_ticket(request, text).encode()):
+        if not hmac.compare_digest(proof.encode(), _sign_download_ticket(request, text).encode()):
             raise Refused("AccessDenied", "only pages of the console may send this request")
         selection = msgspec.json.decode(text, type=Selection)
         reader = self._reader(request, selection)
@@ -145,7 +145,7 @@ class ZipDownloads:
         @trio.as_safe_channel
         async def stream() -> AsyncGenerator[bytes]:
             with self._limit_concurrency():
-                entries = reader.entries(await reader.find_objects())
+                entries = reader.zip_entries(await reader.find_objects())
                 async with aclosing(entries), aclosing(stream_zip(entries)) as pieces:
                     async for piece in pieces:
                         yield piece
@@ -185,7 +185,7 @@ class _SelectionReader:
         if len(self.selection.keys) + len(self.selection.prefixes) > self.entries_max:
             raise self._too_many_entries_error()
         names, found, names_bytes = EntryNames(), dict[str, _SelectedObject](), 0
-        async with aclosing(self._list_selected()) as objects:
+        async with aclosing(self._list_selected_objects()) as objects:
             async for listed in objects:
                 key = listed.key.removeprefix(self.selection.folder)
                 if key in found or key in self.selection.without or not (key or listed.size):
@@ -201,7 +201,7 @@ class _SelectionReader:
         message = f"a zip file can contain up to {most}; select fewer objects, or use an S3 client"
         return Refused("TooManyEntries", message, limit={"zip_entries_max": self.entries_max})
 
-    async def _list_selected(self) -> AsyncGenerator[ObjectEntry]:
+    async def _list_selected_objects(self) -> AsyncGenerator[ObjectEntry]:
         folder = self.selection.folder
         for key in sorted(self.selection.keys):
             first = (await self._list_page(prefix=folder + key, limit="1")).objects
@@ -220,7 +220,7 @@ class _SelectionReader:
                     yield listed
                 cursor = page.cursor
 
-    async def entries(self, objects: Sequence[_SelectedObject]) -> AsyncGenerator[Entry]:
+    async def zip_entries(self, objects: Sequence[_SelectedObject]) -> AsyncGenerator[Entry]:
         """Yield a zip entry with the current content of each object, and record each read for the audit log. Raises the
         error of the first object that cannot be read."""
         notes = self.request.notes
@@ -236,15 +236,17 @@ class _SelectionReader:
 
     async def get_object(self, key: str, notes: RequestLogFields | None = None) -> Response:
         """Send a GET request for an object to the REST API, and return the response."""
-        return await self._get(f"/{quote(self.selection.folder + key, safe='')}", "", notes or RequestLogFields())
+        return await self._get_from_rest_api(
+            f"/{quote(self.selection.folder + key, safe='')}", "", notes or RequestLogFields()
+        )
 
     async def _list_page(self, **query: str) -> ObjectPage:
-        response = await self._get("", urlencode(query), RequestLogFields())
+        response = await self._get_from_rest_api("", urlencode(query), RequestLogFields())
         if response.status != 200:
             raise _error_from_response(response)
         return msgspec.json.decode(response.body, type=ObjectPage)
 
-    async def _get(self, rest: str, query: str, notes: RequestLogFields) -> Response:
+    async def _get_from_rest_api(self, rest: str, query: str, notes: RequestLogFields) -> Response:
         request = replace(
             self.request,
             method="GET",
@@ -264,7 +266,7 @@ def _error_from_response(response: Response) -> TrilithError:
     return (Refused if response.status < 500 else Unavailable)(body.code, body.message)
 
 
-def _sign_ticket(request: Request, selection: str) -> str:
+def _sign_download_ticket(request: Request, selection: str) -> str:
     """Return the HMAC that signs a download ticket. Only the server can compute it, because scripts in the browser do
     not have the session's secret key."""
     return hmac.new(request.headers["authorization"].encode(), f"zip {selection}".encode(), "sha256").hexdigest()

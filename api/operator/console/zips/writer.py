@@ -40,7 +40,7 @@ class Entry:
 
 
 class _OutputBuffer:
-    """A non-seekable file object that buffers written bytes until `take` removes them."""
+    """A non-seekable file object that buffers written bytes until `take_buffered_bytes` removes them."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
@@ -55,7 +55,7 @@ class _OutputBuffer:
     def close(self) -> None:
         pass
 
-    def take(self) -> bytes:
+    def take_buffered_bytes(self) -> bytes:
         pieces, self._pieces = self._pieces, []
         return b"".join(pieces)
 
@@ -71,13 +71,13 @@ async def stream_zip(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
                     async with entry.content as pieces:
                         async for piece in pieces:
                             file.write(piece)
-                            if written := pending.take():
+                            if written := pending.take_buffered_bytes():
                                 yield written
     except TrilithError:
         # Padding, so that readers do not mistake a nested zip file's directory for ours.
         yield bytes(_END_RECORD_SEARCH_BYTES)
         raise
-    yield pending.take()
+    yield pending.take_buffered_bytes()
 
 
 def _zip_info(entry: Entry) -> "zipfile.ZipInfo":

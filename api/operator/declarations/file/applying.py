@@ -20,7 +20,7 @@ from cluster.exit_codes import CommandExit
 _TIMEOUT_S = APPLY_S_MAX + 30
 
 
-def apply_file(
+def apply_declaration_file(
     file: str, find_port: Callable[[], ConnectionSettings], *, plan: bool = False, as_json: bool = False
 ) -> None:
     """Read a declaration file, apply it through the operator port, and print the result. Exits if the file is
@@ -86,7 +86,7 @@ def _summary_line(applied: ApplyResult, *, plan: bool) -> str:
 
 
 def _describe_change(change: Change) -> Iterator[str]:
-    before, after = _as_lines(change.before), _as_lines(change.after)
+    before, after = _format_value_as_lines(change.before), _format_value_as_lines(change.after)
     if change.field in SECRET_FIELDS:
         yield f"{change.field} = [hidden]"
     elif len(after) == 1 >= len(before):
@@ -96,7 +96,7 @@ def _describe_change(change: Change) -> Iterator[str]:
         yield from (f"  {line}" for line in [*difflib.unified_diff(before, after, lineterm="")][2:] if line[0] != "@")
 
 
-def _as_lines(value: Any) -> list[str]:
+def _format_value_as_lines(value: Any) -> list[str]:
     """Format a value as lines for a diff. A policy keeps its own lines, and a list of rules gets one line per rule."""
     if isinstance(value, str) and "\n" in value:
         return value.splitlines()

@@ -11,7 +11,13 @@ import msgspec
 
 from api.client.progress import escape_for_terminal
 from api.client.terminal import print_message
-from api.client.value_warnings import has_placeholder, permissions_warning, prefix_warning, size_warning, suffix_warning
+from api.client.value_warnings import (
+    has_unexpanded_variable,
+    permissions_warning,
+    prefix_warning,
+    size_unit_warning,
+    suffix_warning,
+)
 from api.operator.declarations.schema import (
     SECRET_FIELDS,
     Declaration,
@@ -21,7 +27,7 @@ from api.operator.declarations.schema import (
     raise_if_problems,
 )
 from cluster.errors import Refused
-from cluster.input_files import input_file_name, read_required, read_secret, read_text
+from cluster.input_files import input_file_name, read_nonempty_file, read_secret, read_text
 
 _CREDENTIAL_FIELDS = SECRET_FIELDS | {"url", "login"}
 _SECRET_REFERENCE = re.compile(r"env:\w+\Z|file:[./]|/run/secrets/|\{ *(env|file) *=")
@@ -33,7 +39,7 @@ def read_declaration(file: str) -> Declaration:
 
     Raises Refused if the file is invalid (InvalidDeclaration) or empty (EmptyFile), and OSError if it cannot be read.
     """
-    text, problems = read_required(read_text, file, "declaration"), list[str]()
+    text, problems = read_nonempty_file(read_text, file, "declaration"), list[str]()
     try:
         values = msgspec.to_builtins(tomllib.loads(text))  # `to_builtins` turns TOML dates into strings
     except (tomllib.TOMLDecodeError, RecursionError) as error:
@@ -48,7 +54,7 @@ def read_declaration(file: str) -> Declaration:
         elif (
             isinstance(value, str)
             and path[2] in _CREDENTIAL_FIELDS
-            and (has_placeholder(value) or _SECRET_REFERENCE.match(value))
+            and (has_unexpanded_variable(value) or _SECRET_REFERENCE.match(value))
         ):
             remedy = 'write { env = "NAME" } or { file = "PATH" }, without quotes around the braces'
             problems.append(
@@ -80,7 +86,7 @@ def _find_value_warnings(value: Any, *path: str) -> Iterator[str]:
 
 
 def _warning_for_value(text: str, path: tuple[str, ...]) -> str:
-    if has_placeholder(text):
+    if has_unexpanded_variable(text):
         return "the value contains a variable, but variables are not expanded"
     match path[2:]:
         case ("rights", _):
@@ -93,7 +99,7 @@ def _warning_for_value(text: str, path: tuple[str, ...]) -> str:
             return (
                 f"{text} has no unit, so it means bytes"
                 if re.fullmatch("[1-9][0-9]{0,2}", text)
-                else size_warning(text)
+                else size_unit_warning(text)
             )
     return ""
 

@@ -22,7 +22,7 @@ def format_toml(declaration: Declaration) -> str:
     for kind, tables in msgspec.to_builtins(declaration).items():
         for name, fields in tables.items():
             table_name = f"{kind}.{_format_key(name)}"
-            lists = {key: rules for key, rules in fields.items() if isinstance(rules, list) and _are_tables(rules)}
+            lists = {key: rules for key, rules in fields.items() if isinstance(rules, list) and _are_toml_tables(rules)}
             inline = fields.pop("inline", None)
             sections.append(
                 _format_section(f"[{table_name}]", {key: value for key, value in fields.items() if key not in lists})
@@ -48,7 +48,7 @@ def write_secret_files(folder: Path, declaration: Declaration) -> Declaration:
     """Write each secret to a private file in `folder`, and return a declaration that references these files."""
     from cluster.local.sudo import (  # imported here because the module works only on Linux
         needs_root_to_write,
-        write_as_root,
+        write_file_as_root,
     )
 
     if not (is_for_root := needs_root_to_write(folder)):
@@ -60,14 +60,14 @@ def write_secret_files(folder: Path, declaration: Declaration) -> Declaration:
                 file = folder / f"{kind}.{quote(name, safe='')}.{field}"
                 content = f"{fields[field]}\n".encode()
                 if is_for_root:
-                    write_as_root(io.BytesIO(content), file, makes_folder=True)
+                    write_file_as_root(io.BytesIO(content), file, makes_folder=True)
                 else:
                     write_file(file, content, mode=0o600)
                 fields[field] = {"file": str(file)}
     return msgspec.convert(values, Declaration)
 
 
-def _are_tables(values: list[Any]) -> bool:
+def _are_toml_tables(values: list[Any]) -> bool:
     return bool(values) and isinstance(values[0], dict)
 
 

@@ -15,7 +15,7 @@ import msgspec
 from api.core.access.external import (
     ExternalUser,
     external_name_from_iam_path,
-    iam_name_for_external,
+    iam_name_for_external_identity,
     is_external_iam_name,
 )
 from api.core.access.new_policies import parse_new_policy
@@ -24,10 +24,10 @@ from api.core.access.policies.minio import (
     ADMINISTRATOR_POLICY_ARN,
     ROOT_KEYS_PATH,
     merged_policy,
-    strip_dialect,
+    strip_dialect_element,
     validate_minio_policy,
 )
-from api.operator.minio.admin.policies import to_minio_document
+from api.operator.minio.admin.policies import to_minio_policy_document
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.protocols.iam.entities.access_keys import add_key, change_key, delete_access_key
 from api.protocols.iam.entities.identity_policies import attach_policy
@@ -62,29 +62,29 @@ class _KeyChange(msgspec.Struct, rename="camel"):
     new_expiration: str | None = None
 
 
-async def find_key(admin: AdminRequest, access_key: str) -> IdentityFound | None:
+async def find_access_key(admin: AdminRequest, access_key: str) -> IdentityFound | None:
     """Look up an access key in any account, without an authorization check. Returns None if it does not exist."""
     with suppress_refused("NoSuchAccessKey"):
         return await admin.read(GetIdentity(access_key))
     return None
 
 
-async def prepare_new_key(admin: AdminRequest, user: str, chosen: Credentials) -> AccessKey:
+async def prepare_new_access_key(admin: AdminRequest, user: str, chosen: Credentials) -> AccessKey:
     """Validate and authorize credentials that the client has chosen, and return the AccessKey to store.
 
     Raises Refused (InvalidArgument, AccessDenied, KeyExists).
     """
-    sealed = _validate_and_seal(admin, chosen)
+    sealed = _validate_and_encrypt_secret(admin, chosen)
     await admin.iam_request("CreateAccessKey").authorize(admin.entity("user", user))
-    if chosen.access_key in (admin.root_account, admin.root_key) or await find_key(admin, chosen.access_key):
+    if chosen.access_key in (admin.root_account, admin.root_key) or await find_access_key(admin, chosen.access_key):
         raise Refused("KeyExists", f"the access key {chosen.access_key!r} is already taken")
     return AccessKey(chosen.access_key, user, sealed)
 
 
-def seal_changed_secret(admin: AdminRequest, key: AccessKey, secret: str) -> bytes | None:
+def encrypt_secret_if_changed(admin: AdminRequest, key: AccessKey, secret: str) -> bytes | None:
     """Validate and encrypt a new secret for a key. Returns None if it is unchanged. Raises Refused
     (InvalidArgument)."""
-    sealed = _validate_and_seal(admin, Credentials(key.access_key, secret))
+    sealed = _validate_and_encrypt_secret(admin, Credentials(key.access_key, secret))
     current = admin.parts.iam.sealer.unseal(key.sealed_secret, key.access_key)
     return None if hmac.compare_digest(secret.encode(), current.encode()) else sealed
 
@@ -94,12 +94,12 @@ async def add_service_account(admin: AdminRequest, external: ExternalUser | None
     specifies."""
     new, generated = admin.decode_body(NewKey), random_credentials()
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
-    parent = iam_name_for_external(external) if external else new.target_user or _caller_user_name(admin)
+    parent = iam_name_for_external_identity(external) if external else new.target_user or _caller_user_name(admin)
     user = chosen.access_key if parent == admin.root_key else parent
     expires_ms = _parse_expiry_ms(admin, new.expiration) or 0
     _set_duration_condition_key(admin, expires_ms)
     key = msgspec.structs.replace(
-        await prepare_new_key(admin, user, chosen),
+        await prepare_new_access_key(admin, user, chosen),
         active=new.status not in ("off", "disabled"),
         expires_ms=expires_ms,
         description=_join_name_and_description(new.name, new.description),
@@ -138,7 +138,7 @@ async def _update_service_account(admin: AdminRequest) -> None:
         expires_ms,
         _join_name_and_description(given.new_name or name, given.new_description or description),
         await _translate_key_policy(admin, given.new_policy),
-        seal_changed_secret(admin, key, given.new_secret_key) if given.new_secret_key else None,
+        encrypt_secret_if_changed(admin, key, given.new_secret_key) if given.new_secret_key else None,
     )
     await change_key(admin.iam_request(action), admin.entity("user", key.user), change)
 
@@ -155,13 +155,13 @@ async def _delete_service_account(admin: AdminRequest) -> None:
 async def _get_service_account_info(admin: AdminRequest) -> object:
     found = await _authorize_requested_key(admin, "ListAccessKeys")
     if not found.key.policy and _parent_user_name(admin, found.user) != _caller_user_name(admin):
-        await admin.authorize_for_all("GetUserPolicy", "GetGroupPolicy", "GetPolicyVersion")
+        await admin.authorize_on_all_entities("GetUserPolicy", "GetGroupPolicy", "GetPolicyVersion")
     own = found.key.policy
     documents = [one.document for one in found.policies]
     if found.key.external and not own:
         known = await admin.parts.iam.keyring.find(found.key.access_key, deadline=admin.call.deadline)
         documents = [one.policy.text for one in known.principal.caller.identity_policies] if known else []
-    policy = strip_dialect(own) if own else merged_policy(map(to_minio_document, documents))
+    policy = strip_dialect_element(own) if own else merged_policy(map(to_minio_policy_document, documents))
     return _describe_service_account(admin, found) | {
         "policy": policy,
         "userType": "Service Account",
@@ -179,17 +179,17 @@ async def _list_service_accounts(admin: AdminRequest) -> object:
 
 async def _list_access_keys_bulk(admin: AdminRequest) -> object:
     if admin.query.get("all") == ["true"]:
-        await admin.authorize_for_all("ListUsers")
+        await admin.authorize_on_all_entities("ListUsers")
         parents = [
             admin.root_key,
             *(user.name for user in await admin.list_entities("user") if user.path != ROOT_KEYS_PATH),
         ]
     else:
         parents = admin.query.get("users") or [_caller_user_name(admin)]
-    return await keys_by_user(admin, parents)
+    return await service_accounts_by_user(admin, parents)
 
 
-async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, dict[str, object]]:
+async def service_accounts_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, dict[str, object]]:
     """Return the service accounts of each of these users, filtered by the call's parameter `listType`."""
     if admin.query.get("listType") == ["sts-only"]:
         raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
@@ -200,7 +200,7 @@ async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str,
 
 async def _service_accounts_of(admin: AdminRequest, parent: str) -> list[dict[str, object]]:
     if parent == admin.root_key:
-        await admin.authorize_for_all("ListAccessKeys")
+        await admin.authorize_on_all_entities("ListAccessKeys")
         names = [user.name for user in await admin.list_entities("user") if user.path == ROOT_KEYS_PATH]
     else:
         await admin.iam_request("ListAccessKeys").authorize(owner := admin.entity("user", parent))
@@ -208,7 +208,7 @@ async def _service_accounts_of(admin: AdminRequest, parent: str) -> list[dict[st
             return []
         await admin.require_entity("user", parent)
         names = [key.access_key for key in (await admin.read(ListAccessKeys(owner))).keys]
-    keys = [await find_key(admin, name) for name in names]
+    keys = [await find_access_key(admin, name) for name in names]
     return [_describe_service_account(admin, found) for found in keys if found and _is_service_account(admin, found)]
 
 
@@ -218,7 +218,7 @@ async def _authorize_requested_key(admin: AdminRequest, action: str) -> Identity
     Raises Refused (AccessDenied, NoSuchAccessKey).
     """
     access_key = admin.required_parameter("accessKey")
-    found = await find_key(admin, access_key)
+    found = await find_access_key(admin, access_key)
     if found is None or not _is_service_account(admin, found):
         await admin.iam_request(action).authorize(admin.entity("user", _caller_user_name(admin)))
         raise Refused("NoSuchAccessKey", f"the service account {access_key[:128]!r} does not exist")
@@ -267,7 +267,7 @@ def split_name_and_description(stored: str) -> tuple[str, str]:
     return (named[1], named[2]) if named else ("", stored)
 
 
-def _validate_and_seal(admin: AdminRequest, chosen: Credentials) -> bytes:
+def _validate_and_encrypt_secret(admin: AdminRequest, chosen: Credentials) -> bytes:
     if reason := why_credentials_invalid(chosen):
         raise Refused("InvalidArgument", reason)
     return admin.parts.iam.sealer.seal(chosen.secret_key, chosen.access_key)

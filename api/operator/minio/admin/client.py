@@ -29,7 +29,7 @@ class AdminClient(S3Client):
         if not target.startswith(_ADMIN_PATH_PREFIX):
             return super().error_from_response(method, target, response)
         try:
-            found = json.loads(response.read_prefix(_ERROR_BYTES_MAX))
+            found = json.loads(response.read_start_of_body(_ERROR_BYTES_MAX))
             kind = Unavailable if response.status == 503 else Refused
             return kind(found["Code"], found["Message"], detail={"status": str(response.status)})
         except (*UNDECODABLE, ValueError, LookupError, TypeError):

@@ -19,27 +19,31 @@ import trio
 
 from api.core.events.notifications.schema import NewTarget, TargetChange
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
-from api.operator.minio.admin.service import restart_apis
+from api.operator.minio.admin.service import restart_api_processes
 from api.operator.minio.config import sections as lines
-from api.operator.minio.config.guards import check_parity, refuse_unsupported_protections, requested_parity
+from api.operator.minio.config.guards import (
+    check_redundancy_meets_parity,
+    refuse_unsupported_protections,
+    requested_parity,
+)
 from api.operator.minio.config.sections import Sections
 from api.operator.minio.config.settings import settings_from_variables
 from api.operator.minio.config.stored import read_startup_variables, read_stored_variables
 from api.operator.minio.config.targets import TargetFields, targets_from_variables
-from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_switch
+from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_on_off_value
 from api.protocols.iam.ldap.directory import Directory
 from api.protocols.iam.sts.web_identity import fetch, fetch_discovery_document
 from api.runtime.server.kept_ports import keep_ports_open
-from api.steward.host_sync.items import SETTING_PREFIX, encode_contents, write_items
+from api.steward.host_sync.items import SETTING_PREFIX, encode_contents, write_shared_items
 from api.steward.host_sync.registration import read_sync_state
 from api.steward.host_sync.sharing import apply_shared_items, own_decryption_key, share_items
 from cluster.config import Config
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, suppress_refused
 from cluster.host_files import MINIO_CONFIG, MINIO_CONFIG_FILE
 from cluster.limits import KIB
-from cluster.local.sections import locked_for_change
+from cluster.local.sections import lock_file_for_change
 from cluster.local.settings import change_settings, setting_value
-from cluster.local.supervisor import wait_until_saved_to_drives
+from cluster.local.supervisor import wait_until_host_files_saved
 from cluster.node_keys.host_keys import reload_config
 
 CONFIG_APPLIED_HEADERS = (("x-minio-config-applied", "true"),)
@@ -57,29 +61,29 @@ They include the subsystem's older names and, for notifications, all kinds of ta
 """
 
 
-async def read_sections(admin: AdminRequest) -> Sections:
+async def read_config_sections(admin: AdminRequest) -> Sections:
     """Return the configuration sections that are in effect, without their secrets. Raises Refused (AccessDenied)."""
-    await _authorize(admin)
+    await _authorize_settings_access(admin)
     found = (
         await trio.to_thread.run_sync(read_stored_variables, admin.parts.config) | read_startup_variables().variables
     )
     return {name: lines.without_secrets(pairs) for name, pairs in lines.variables_to_sections(found).items()}
 
 
-async def change_section(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
+async def change_config_section(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
     """Set keys in a configuration section, or remove the section if `pairs` is None.
 
     Raises Refused (AccessDenied, BadConfig, NoSuchConfig).
     """
-    await _authorize(admin)
+    await _authorize_settings_access(admin)
     async with _edit_stored_variables(admin, name) as stored:
         if pairs is None:
-            _remove_keys(stored, name, lines.allowed_keys(name))
+            _remove_config_keys(stored, name, lines.allowed_section_keys(name))
         else:
             stored.update(lines.section_to_variables(name, pairs))
 
 
-async def _authorize(admin: AdminRequest) -> None:
+async def _authorize_settings_access(admin: AdminRequest) -> None:
     """Check that the caller may manage settings, which requires root unless `s3.like_minio` is set.
 
     The settings control who can sign in and where the audit log goes. MinIO lets other administrators change them.
@@ -99,7 +103,7 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
     meta, run = admin.parts.iam.meta, trio.to_thread.run_sync
     try:
         config = await run(reload_config, admin.parts.config)
-        with locked_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
+        with lock_file_for_change(Path(config.base, f"{MINIO_CONFIG_FILE}.lock")):
             if synced := await read_sync_state(config, meta):
                 await run(apply_shared_items, config, synced.files, await run(own_decryption_key, config))
                 config = await run(reload_config, config)
@@ -114,7 +118,7 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
             if any(_FILE_PATH_KEY_PATTERN.fullmatch(key) for pairs in added.values() for key in pairs):
                 await admin.authorize_admin_action("")  # root only: a file path could expose the cluster's own keys
             touched = {*names, *lines.variables_to_sections(dict(after.items() ^ before.items()))}
-            values, targets = await run(_translate_changes, config, before, after, touched)
+            values, targets = await run(_translate_config_changes, config, before, after, touched)
             began = trio.current_time()
             await _check_sign_in_settings(config, await run(partial(change_settings, config, values, write=False)))
             admin.call.extend_deadline(began)
@@ -129,15 +133,15 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
                 if problem := (await run(apply_shared_items, config, files, recipient)).problem:
                     raise Unavailable("NotStored", problem)
             else:
-                await run(write_items, config, items)
-            await run(wait_until_saved_to_drives, Path(config.base))
+                await run(write_shared_items, config, items)
+            await run(wait_until_host_files_saved, Path(config.base))
     except OSError as error:
         raise Refused("BadConfig", str(error)) from error
     if values:
-        await restart_apis(config)
+        await restart_api_processes(config)
 
 
-def _translate_changes(
+def _translate_config_changes(
     config: Config, before: dict[str, str], after: dict[str, str], names: set[str]
 ) -> tuple[dict[str, Any], dict[str, TargetFields | None]]:
     """Return the Trilith settings and the targets that change with these sections. A value of None removes the entry.
@@ -168,9 +172,9 @@ def _translate_changes(
     every = dict.fromkeys(previous) | targets_from_variables(new)
     targets = {name: target for name, target in every.items() if name in ids or target != previous.get(name)}
     refuse_unsupported_protections(new)
-    check_parity(requested_parity(new), config.copies, config.coded)
-    for name in filter(_SERVICE_SWITCH_PATTERN.fullmatch, new.unused):
-        if name in after and parse_switch(after[name]) is not False:
+    check_redundancy_meets_parity(requested_parity(new), config.copies, config.coded)
+    for name in filter(_SERVICE_SWITCH_PATTERN.fullmatch, new.unused_variable_names):
+        if name in after and parse_on_off_value(after[name]) is not False:
             raise Refused(
                 "NotImplemented", f"This server does not support {', '.join(lines.variables_to_sections({name: ''}))}."
             )
@@ -185,7 +189,7 @@ async def _check_sign_in_settings(old: Config, new: Config) -> None:
     """
     try:
         for url in new.ldap.urls if new.ldap != old.ldap else ():
-            await trio.to_thread.run_sync(Directory(new).check_server, url)
+            await trio.to_thread.run_sync(Directory(new).check_bind_and_search, url)
         for issuer in (one for one in new.oidc if one not in old.oidc):
             await fetch_discovery_document(fetch, issuer)
     except (TrilithError, OSError, ValueError, *UNDECODABLE) as error:
@@ -220,7 +224,7 @@ def _convert_target[T](target: TargetFields, shape: type[T]) -> T:
         raise Refused("BadConfig", f"the target is not valid: {error}") from None
 
 
-def _remove_keys(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
+def _remove_config_keys(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
     if name.partition(":")[2] not in ("", "_") and name not in lines.variables_to_sections(stored):
         raise Refused(
             "NoSuchConfig", f"the section {name} was not set with `mc admin config`, so there is nothing to remove"
@@ -237,8 +241,8 @@ def body_text(admin: AdminRequest) -> str:
 
 
 async def _set_config(admin: AdminRequest, *, replaces_all: bool = False) -> None:
-    await _authorize(admin)
-    given = lines.parse_lines(body_text(admin))
+    await _authorize_settings_access(admin)
+    given = lines.parse_config_lines(body_text(admin))
     async with _edit_stored_variables(admin, *given) as stored:
         if replaces_all:
             stored.clear()
@@ -247,17 +251,17 @@ async def _set_config(admin: AdminRequest, *, replaces_all: bool = False) -> Non
 
 
 async def _reset_config(admin: AdminRequest) -> None:
-    await _authorize(admin)
+    await _authorize_settings_access(admin)
     name, *keys = body_text(admin).split() or [""]
     async with _edit_stored_variables(admin) as stored:
-        _remove_keys(stored, name, tuple(keys) or lines.allowed_keys(name))
+        _remove_config_keys(stored, name, tuple(keys) or lines.allowed_section_keys(name))
 
 
 async def _get_config(admin: AdminRequest) -> bytes:
     """Handle `mc admin config get`. Each section lists all its keys, except that an enabled one omits `enable`, as in
     MinIO."""
-    found, (asked, *_) = await read_sections(admin), admin.required_parameter("key").split() or [""]
-    blank = lines.without_secrets(dict.fromkeys(lines.allowed_keys(asked)[:-1], ""))
+    found, (asked, *_) = await read_config_sections(admin), admin.required_parameter("key").split() or [""]
+    blank = lines.without_secrets(dict.fromkeys(lines.allowed_section_keys(asked)[:-1], ""))
     subsystem, colon, own = asked.partition(":")
     if own not in ("", "_"):
         if asked not in found:
@@ -268,24 +272,26 @@ async def _get_config(admin: AdminRequest) -> bytes:
     shown = []
     for name in names:
         pairs = blank | found.get(name, {})
-        if "enable" in pairs and not parse_switch(pairs.pop("enable") or ("on" if name in found else "")):
+        if "enable" in pairs and not parse_on_off_value(pairs.pop("enable") or ("on" if name in found else "")):
             pairs = {"enable": "off"} | pairs
-        shown.append(lines.format_line(name, pairs))
+        shown.append(lines.format_config_line(name, pairs))
     return "\n".join(shown).encode()
 
 
 async def _export_config(admin: AdminRequest) -> bytes:
     """Handle `mc admin config export`. The output includes the secrets, so that an import can restore the
     configuration."""
-    await _authorize(admin)
+    await _authorize_settings_access(admin)
     stored = await trio.to_thread.run_sync(read_stored_variables, admin.parts.config)
-    return "\n".join(lines.format_line(*section) for section in lines.variables_to_sections(stored).items()).encode()
+    return "\n".join(
+        lines.format_config_line(*section) for section in lines.variables_to_sections(stored).items()
+    ).encode()
 
 
 async def _get_config_help(admin: AdminRequest) -> object:
-    await _authorize(admin)
+    await _authorize_settings_access(admin)
     name = admin.query.get("subSys", [""])[0].partition(":")[0]
-    keys = [{"key": key, "optional": True} for key in (lines.allowed_keys(name) if name else lines.KEYS)]
+    keys = [{"key": key, "optional": True} for key in (lines.allowed_section_keys(name) if name else lines.KEYS)]
     return {"subSys": name, "multipleTargets": name.startswith(lines.MULTI_SECTION_PREFIXES), "keysHelp": keys}
 
 

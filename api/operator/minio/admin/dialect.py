@@ -32,7 +32,7 @@ from api.protocols.s3.auth.authentication import authenticate_access_key
 from api.protocols.s3.auth.claims import ClaimV4
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signed_body import open_body
-from api.protocols.s3.protocol.errors import STATUS, s3_code
+from api.protocols.s3.protocol.errors import STATUS, s3_error_code
 from api.runtime.http.messages import Request, Response
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, TrilithError, suppress_refused
@@ -120,20 +120,20 @@ class AdminDialect:
         """Handle a request and return its response, which is an error response if the request fails."""
         try:
             if _METRICS_PATH_PATTERN.match(request.path) and request.method in ("GET", "HEAD"):
-                return await self._scrapes.handle(request)
+                return await self._metrics_scrape_handler.handle(request)
             return await self._dispatch(request)
         except TrilithError as error:
             return self.error(error, request.request_id, request.method, request.path)
 
     def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
         """Return the JSON error response for an error, with MinIO's error code where it has one."""
-        status, code = _ERRORS.get(error.code) or (STATUS[s3_code(error)], s3_code(error))
+        status, code = _ERRORS.get(error.code) or (STATUS[s3_error_code(error)], s3_error_code(error))
         message = _MESSAGES.get(code, error.message)
         body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
         return Response(status, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
     @cached_property
-    def _scrapes(self) -> "ScrapeHandler":
+    def _metrics_scrape_handler(self) -> "ScrapeHandler":
         from api.operator.minio.admin.scrapes import ScrapeHandler
 
         return ScrapeHandler(self._parts, self.read_metrics)

@@ -15,7 +15,7 @@ import trio
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB, MIB
 from cluster.memory import memory_budget
-from cluster.process import release_memory
+from cluster.process import release_freed_memory
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
@@ -61,7 +61,7 @@ class Cipher:
             until = trio.current_time() + _MEMORY_WAIT_S
             while True:
                 async with self._limiter, self._buffers.reserve_memory(_ARGON2_BYTES):
-                    release_memory()
+                    release_freed_memory()
                     if memory_budget.can_allocate(_ARGON2_BYTES):
                         return await trio.to_thread.run_sync(function, secret, data)
                 if trio.current_time() >= until:
@@ -78,7 +78,7 @@ class Cipher:
 def encrypt(secret: str, plain: bytes) -> bytes:
     """Encrypt a body. The key is derived with Argon2id, because not all of MinIO's SDKs support PBKDF2."""
     head = os.urandom(_SALT_BYTES) + bytes([_ARGON2_AES]) + os.urandom(_NONCE_BYTES)
-    return head + _derive_key_and_convert(secret, head, plain, encrypts=True)
+    return head + _encrypt_or_decrypt_body(secret, head, plain, encrypts=True)
 
 
 def decrypt(secret: str, body: bytes) -> bytes:
@@ -89,12 +89,12 @@ def decrypt(secret: str, body: bytes) -> bytes:
     if len(body) < _HEAD_BYTES + _TAG_BYTES or body[_SALT_BYTES] > _PBKDF2_AES:
         raise error
     try:
-        return _derive_key_and_convert(secret, body[:_HEAD_BYTES], body[_HEAD_BYTES:], encrypts=False)
+        return _encrypt_or_decrypt_body(secret, body[:_HEAD_BYTES], body[_HEAD_BYTES:], encrypts=False)
     except InvalidTag:
         raise error from None
 
 
-def _derive_key_and_convert(secret: str, head: bytes, data: bytes, *, encrypts: bool) -> bytes:
+def _encrypt_or_decrypt_body(secret: str, head: bytes, data: bytes, *, encrypts: bool) -> bytes:
     from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # lazy: the import needs 1.4 MiB
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 

@@ -7,7 +7,7 @@ from api.core.access.permissions import DISABLED_GROUP, DISABLING_POLICY
 from api.operator.minio.admin.policies import policy_names, set_policy_attached
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.protocols.iam.entities.identity_policies import delete_inline_policy, put_inline_policy
-from api.protocols.iam.entities.users import create_group, delete_entity, set_membership
+from api.protocols.iam.entities.users import create_group, delete_entity, set_group_membership
 from cluster.errors import Refused
 
 
@@ -35,14 +35,14 @@ async def _update_group_members(admin: AdminRequest) -> None:
         await admin.get_authorized_entity("group", name)
     for user in changed:
         action = "AddUserToGroup" if adds else "RemoveUserFromGroup"
-        await set_membership(admin.iam_request(action, GroupName=name, UserName=user), member=adds)
+        await set_group_membership(admin.iam_request(action, GroupName=name, UserName=user), member=adds)
 
 
 async def _delete_group(admin: AdminRequest, name: str) -> None:
     group = admin.entity("group", name)
     await admin.iam_request("DeleteGroup").authorize(group)
     found = await admin.require_entity("group", name)
-    if await admin.list_members(group):
+    if await admin.list_entity_members(group):
         raise Refused("GroupNotEmpty", f"the group {name!r} has users; remove them first")
     for policy in found.attached:
         await set_policy_attached(admin, group, policy, attached=False)
@@ -66,13 +66,13 @@ async def _set_group_status(admin: AdminRequest) -> None:
 async def _get_group_info(admin: AdminRequest) -> object:
     name = admin.required_parameter("group")
     found = await admin.get_authorized_entity("group", name, "ListAttachedGroupPolicies")
-    members = sorted(user.name for user in await admin.list_members(admin.entity("group", name)))
+    members = sorted(user.name for user in await admin.list_entity_members(admin.entity("group", name)))
     status = "disabled" if DISABLED_GROUP in found.inline else "enabled"
     return {"name": name, "status": status, "members": members, "policy": ",".join(policy_names(found))}
 
 
 async def _list_groups(admin: AdminRequest) -> object:
-    await admin.authorize_for_all("ListGroups")
+    await admin.authorize_on_all_entities("ListGroups")
     return [group.name for group in await admin.list_entities("group")]
 
 

@@ -13,14 +13,14 @@ async def _create_key(admin: AdminRequest) -> None:
 async def _list_keys(admin: AdminRequest) -> object:
     await admin.authorize_admin_action("trilith:ReadNamedKeys")
     prefix = admin.query.get("pattern", [""])[0].removesuffix("*")
-    keys = (await admin.parts.keys.show_all(admin.call)).keys
+    keys = (await admin.parts.keys.show_all_keys(admin.call)).keys
     return [{"name": key.name, "createdAt": key.created} for key in keys if key.name.startswith(prefix)]
 
 
 async def _get_key_status(admin: AdminRequest) -> object:
     await admin.authorize_admin_action("trilith:ReadNamedKeys")
     name = admin.query.get("key-id", ["default"])[0]
-    keys = (await admin.parts.keys.show_all(admin.call)).keys
+    keys = (await admin.parts.keys.show_all_keys(admin.call)).keys
     # The key `default` is always reported as working, because it is created on first use.
     problems = {"default": ""} | {
         key.name: key.problem or ("" if key.enabled else "the key is disabled") for key in keys

@@ -17,8 +17,8 @@ from api.core.access.external import (
     LDAP_PATH,
     LdapUser,
     external_name_from_iam_path,
-    iam_name_for_external,
-    iam_path_for_external,
+    iam_name_for_external_identity,
+    iam_path_for_external_identity,
     is_external_iam_name,
 )
 from api.operator.minio.admin import access_keys, groups, policies, users
@@ -34,19 +34,19 @@ _IAM_ROUTES = access_keys.ROUTES | groups.ROUTES | policies.ROUTES | users.ROUTE
 _KINDS: tuple[EntityKind, ...] = ("user", "group")
 
 
-async def _call_directory[T](admin: AdminRequest, function: Callable[[Directory], T]) -> T:
+async def _call_ldap_directory[T](admin: AdminRequest, function: Callable[[Directory], T]) -> T:
     if not admin.parts.ldap.is_configured:
         raise Refused("InvalidArgument", "this server has no LDAP directory; configure one with `mc idp ldap add`")
     began = trio.current_time()
-    answer = await admin.parts.ldap.call_directory(function)
+    answer = await admin.parts.ldap.call_directory_in_thread(function)
     admin.call.extend_deadline(began)
     return answer
 
 
 async def _find_ldap_user(admin: AdminRequest, name: str) -> DirectoryEntry:
     """Look up an LDAP user by DN or login name. Raises Refused (NoSuchUser) if there is none."""
-    person = await _call_directory(
-        admin, lambda directory: (directory.find_by_dn if "=" in name else directory.find)(name)
+    person = await _call_ldap_directory(
+        admin, lambda directory: (directory.find_user_by_dn if "=" in name else directory.find)(name)
     )
     if person is None:
         raise Refused("NoSuchUser", f"the LDAP directory has no user {name[:256]!r}")
@@ -76,22 +76,24 @@ async def _ensure_placeholder_entity(admin: AdminRequest, kind: EntityKind, give
     Policies can also be detached from a DN that has been removed from the directory.
     """
     word = api_name_of_kind(kind)
-    if not attaches and await admin.find_entity(kind, iam_name_for_external(given)):
+    if not attaches and await admin.find_entity(kind, iam_name_for_external_identity(given)):
         return given
     # Only administrators may find out whether a DN exists in the LDAP directory.
-    if await admin.find_entity(kind, iam_name_for_external(given)) is None:
-        await admin.authorize_for_all(f"Create{word}")
+    if await admin.find_entity(kind, iam_name_for_external_identity(given)) is None:
+        await admin.authorize_on_all_entities(f"Create{word}")
     await admin.parts.iam.meta.require_level(EXTERNAL_USERS_LEVEL, "Attaching a policy to an LDAP DN")
     dn = (
         (await _find_ldap_user(admin, given)).dn
         if kind == "user"
-        else await _call_directory(admin, lambda one: one.group_dn(given))
+        else await _call_ldap_directory(admin, lambda one: one.canonical_group_dn(given))
     )
     if not dn:
         raise Refused("NoSuchGroup", f"the LDAP directory has no group {given[:256]!r}")
-    if await admin.find_entity(kind, name := iam_name_for_external(dn)) is None:
+    if await admin.find_entity(kind, name := iam_name_for_external_identity(dn)) is None:
         create = create_user if kind == "user" else create_group
-        await create(admin.iam_request(f"Create{word}", Path=iam_path_for_external(dn), **{f"{word}Name": name}))
+        await create(
+            admin.iam_request(f"Create{word}", Path=iam_path_for_external_identity(dn), **{f"{word}Name": name})
+        )
     return dn
 
 
@@ -104,7 +106,7 @@ async def _attach_or_detach_policies(verb: str, admin: AdminRequest) -> object:
             "InvalidArgument",
             "this policy is assigned by the setting ldap.policies; change it with `trilith settings set`",
         )
-    given = msgspec.structs.replace(given, **{kind: iam_name_for_external(dn)})
+    given = msgspec.structs.replace(given, **{kind: iam_name_for_external_identity(dn)})
     return await _IAM_ROUTES[f"POST idp/builtin/policy/{verb}"].handler(replace(admin, body=msgspec.json.encode(given)))
 
 
@@ -112,17 +114,17 @@ async def _replace_policies(route: Route, admin: AdminRequest) -> object:
     kind: EntityKind = "group" if admin.required_parameter("isGroup") == "true" else "user"
     if await _is_dn(admin, kind, given := admin.required_parameter("userOrGroup")):
         dn = await _ensure_placeholder_entity(admin, kind, given, attaches="policyName" in admin.query)
-        admin = replace(admin, query={**admin.query, "userOrGroup": [iam_name_for_external(dn)]})
+        admin = replace(admin, query={**admin.query, "userOrGroup": [iam_name_for_external_identity(dn)]})
     return await route.handler(admin)
 
 
 async def _list_policy_entities(admin: AdminRequest) -> object:
     """List the policies of the requested users and groups, and the DNs that have the requested policies (by default
     all)."""
-    await admin.authorize_for_all("ListEntitiesForPolicy", "ListGroupsForUser")
+    await admin.authorize_on_all_entities("ListEntitiesForPolicy", "ListGroupsForUser")
 
     async def policy_mappings(kind: EntityKind, dns: Iterable[str]) -> list[dict[str, Any]]:
-        found = [(dn, await admin.find_entity(kind, iam_name_for_external(dn))) for dn in sorted({*dns})]
+        found = [(dn, await admin.find_entity(kind, iam_name_for_external_identity(dn))) for dn in sorted({*dns})]
         return [{kind: dn, "policies": policies.policy_names(one)} for dn, one in found if one and one.attached]
 
     of_users = []
@@ -155,14 +157,14 @@ async def _list_policy_entities(admin: AdminRequest) -> object:
 def _is_caller(admin: AdminRequest, name: str) -> bool:
     own = admin.call.principal.external
     return isinstance(own, LdapUser) and (
-        name in ("", own.login, own.name) or iam_name_for_external(name) == iam_name_for_external(own)
+        name in ("", own.login, own.name) or iam_name_for_external_identity(name) == iam_name_for_external_identity(own)
     )
 
 
-async def _add_ldap_key(admin: AdminRequest) -> object:
+async def _add_ldap_access_key(admin: AdminRequest) -> object:
     if _is_caller(admin, name := admin.decode_body(access_keys.NewKey).target_user):
         return await access_keys.add_service_account(admin, admin.call.principal.external)
-    await admin.authorize_for_all("CreateAccessKey")
+    await admin.authorize_on_all_entities("CreateAccessKey")
     return await access_keys.add_service_account(
         admin, await admin.parts.ldap.build_user_requiring_policy(await _find_ldap_user(admin, name))
     )
@@ -173,23 +175,23 @@ async def _add_iam_or_ldap_key(route: Route, admin: AdminRequest) -> object:
     is_of_iam = (
         not admin.parts.ldap.is_configured or name in ("", admin.root_key) or await admin.find_entity("user", name)
     )
-    return await (route.handler if is_of_iam else _add_ldap_key)(admin)
+    return await (route.handler if is_of_iam else _add_ldap_access_key)(admin)
 
 
 async def _list_keys_by_dn(admin: AdminRequest) -> dict[str, object]:
     own, owners = admin.call.principal.external, {}
     if admin.query.get("all") == ["true"]:
-        await admin.authorize_for_all("ListUsers")
+        await admin.authorize_on_all_entities("ListUsers")
         owners = await _dns_by_placeholder_name(admin, "user")
     else:
         for given in admin.query.get("userDNs") or admin.query.get("userDN") or [""]:
             if isinstance(own, LdapUser) and _is_caller(admin, given):
                 dn = own.dn
             else:
-                await admin.authorize_for_all("ListAccessKeys")
+                await admin.authorize_on_all_entities("ListAccessKeys")
                 dn = given if "=" in given else (await _find_ldap_user(admin, given)).dn
-            owners[iam_name_for_external(dn)] = dn
-    return {owners[name]: keys for name, keys in (await access_keys.keys_by_user(admin, owners)).items()}
+            owners[iam_name_for_external_identity(dn)] = dn
+    return {owners[name]: keys for name, keys in (await access_keys.service_accounts_by_user(admin, owners)).items()}
 
 
 async def _list_keys_of_user(admin: AdminRequest) -> object:
@@ -202,11 +204,11 @@ async def _list_keys_of_user(admin: AdminRequest) -> object:
 async def _handle_with_dn_parameter(kind: EntityKind, parameter: str, route: Route, admin: AdminRequest) -> object:
     if parameter not in admin.query or not await _is_dn(admin, kind, dn := admin.required_parameter(parameter)):
         return await route.handler(admin)
-    found = await route.handler(replace(admin, query={**admin.query, parameter: [iam_name_for_external(dn)]}))
+    found = await route.handler(replace(admin, query={**admin.query, parameter: [iam_name_for_external_identity(dn)]}))
     return found | {"name": dn} if kind == "group" and isinstance(found, dict) else found
 
 
-async def _list_with_dns(kind: EntityKind, route: Route, admin: AdminRequest) -> object:
+async def _list_entities_with_ldap_dns(kind: EntityKind, route: Route, admin: AdminRequest) -> object:
     found: Any = await route.handler(admin)
     dns = await _dns_by_placeholder_name(admin, kind) if admin.parts.ldap.is_configured else {}
     return {dns.get(one, one): found[one] for one in found} if kind == "user" else [dns.get(one, one) for one in found]
@@ -221,8 +223,8 @@ _DN_WRAPPERS: dict[str, Callable[[Route, AdminRequest], Awaitable[object]]] = {
         partial(_handle_with_dn_parameter, "user", "accessKey"),
     ),
     **dict.fromkeys(("GET group", "PUT set-group-status"), partial(_handle_with_dn_parameter, "group", "group")),
-    "GET list-users": partial(_list_with_dns, "user"),
-    "GET groups": partial(_list_with_dns, "group"),
+    "GET list-users": partial(_list_entities_with_ldap_dns, "user"),
+    "GET groups": partial(_list_entities_with_ldap_dns, "group"),
 }
 """Wrappers for the calls on IAM users and groups that also accept or return DNs."""
 
@@ -234,7 +236,7 @@ ROUTES: Routes = {
     "POST idp/ldap/policy/attach": Route(partial(_attach_or_detach_policies, "attach"), decrypts=True, encrypts=True),
     "POST idp/ldap/policy/detach": Route(partial(_attach_or_detach_policies, "detach"), decrypts=True, encrypts=True),
     "GET idp/ldap/policy-entities": Route(_list_policy_entities, encrypts=True),
-    "PUT idp/ldap/add-service-account": Route(_add_ldap_key, decrypts=True, encrypts=True),
+    "PUT idp/ldap/add-service-account": Route(_add_ldap_access_key, decrypts=True, encrypts=True),
     "GET idp/ldap/list-access-keys": Route(_list_keys_of_user, encrypts=True),
     "GET idp/ldap/list-access-keys-bulk": Route(_list_keys_by_dn, encrypts=True),
 }

@@ -8,12 +8,17 @@ from functools import partial
 import msgspec
 
 from api.core.access.new_policies import parse_new_policy
-from api.core.access.policies.minio import strip_dialect, validate_minio_policy
+from api.core.access.policies.minio import strip_dialect_element, validate_minio_policy
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
-from api.protocols.iam.entities.aws_policies import DOCUMENTS, MINIO_POLICIES, aws_policy
+from api.protocols.iam.entities.aws_policies import DOCUMENTS, MINIO_POLICIES, find_built_in_policy
 from api.protocols.iam.entities.identity_policies import attach_policy, detach_policy
-from api.protocols.iam.entities.policies import create_policy, create_version, delete_policy, delete_version
-from api.protocols.iam.protocol.arns import api_name_of_kind, arn_of
+from api.protocols.iam.entities.policies import (
+    create_policy,
+    create_policy_version,
+    delete_policy,
+    delete_policy_version,
+)
+from api.protocols.iam.protocol.arns import api_name_of_kind, entity_arn
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import AWS_ACCOUNT, POLICY_VERSIONS_MAX, Entity, Group, ManagedPolicy, User
@@ -33,10 +38,10 @@ class PolicyAssociation(msgspec.Struct):
     group: str = ""
 
 
-def to_minio_document(document: str) -> str:
+def to_minio_policy_document(document: str) -> str:
     """Convert a stored policy document to the form that MinIO's clients expect."""
     if document not in _MINIO_BUILT_IN_ACTIONS:
-        return strip_dialect(document)
+        return strip_dialect_element(document)
     statements = [
         {"Effect": "Allow", "Action": actions.split()} | ({"Resource": ["arn:aws:s3:::*"]} if "s3:" in actions else {})
         for actions in _MINIO_BUILT_IN_ACTIONS[document]
@@ -53,7 +58,7 @@ async def set_policy_attached(admin: AdminRequest, holder: Entity, policy: Manag
     """Attach a managed policy to a user or group (`holder`), or detach it."""
     handler, verb = (attach_policy, "Attach") if attached else (detach_policy, "Detach")
     kind = api_name_of_kind(holder.kind)
-    given = {f"{kind}Name": holder.name, "PolicyArn": arn_of(policy)}
+    given = {f"{kind}Name": holder.name, "PolicyArn": entity_arn(policy)}
     await handler(holder.kind, admin.iam_request(f"{verb}{kind}Policy", **given))
 
 
@@ -72,12 +77,12 @@ async def _put_policy(admin: AdminRequest) -> None:
     else:
         await admin.iam_request("CreatePolicyVersion").authorize(admin.entity("policy", name))
     policy = await _resolve_policy(admin, name)
-    if await _read_document(admin, policy) != document:
-        await _delete_old_versions(admin, policy, keep=POLICY_VERSIONS_MAX - 2)
-        given = {"PolicyArn": arn_of(policy), "PolicyDocument": document, "SetAsDefault": "true"}
-        await create_version(admin.iam_request("CreatePolicyVersion", **given))
-    if (replaced := aws_policy(name)) is not None:
-        for member in await admin.list_members(_policy_entity(replaced)):
+    if await _read_policy_document(admin, policy) != document:
+        await _delete_old_policy_versions(admin, policy, keep=POLICY_VERSIONS_MAX - 2)
+        given = {"PolicyArn": entity_arn(policy), "PolicyDocument": document, "SetAsDefault": "true"}
+        await create_policy_version(admin.iam_request("CreatePolicyVersion", **given))
+    if (replaced := find_built_in_policy(name)) is not None:
+        for member in await admin.list_entity_members(_policy_entity(replaced)):
             holder = admin.entity("user" if isinstance(member, User) else "group", member.name)
             await set_policy_attached(admin, holder, policy, attached=True)
             await set_policy_attached(admin, holder, replaced, attached=False)
@@ -91,8 +96,8 @@ async def _remove_policy(admin: AdminRequest) -> None:
     if found and (policy := found.policy):
         if policy.attachments or policy.boundaries:
             raise Refused("PolicyInUse", f"the policy {name!r} is in use; detach it first")
-        await _delete_old_versions(admin, policy, keep=0)
-        await delete_policy(admin.iam_request("DeletePolicy", PolicyArn=arn_of(policy)))
+        await _delete_old_policy_versions(admin, policy, keep=0)
+        await delete_policy(admin.iam_request("DeletePolicy", PolicyArn=entity_arn(policy)))
     elif name in DOCUMENTS:
         raise _built_in_policy_error(name)
 
@@ -100,7 +105,7 @@ async def _remove_policy(admin: AdminRequest) -> None:
 async def _get_policy_info(admin: AdminRequest) -> object:
     policy = await _resolve_policy(admin, admin.required_parameter("name"))
     await admin.iam_request("GetPolicyVersion").authorize(_policy_entity(policy))
-    document = msgspec.Raw(to_minio_document(await _read_document(admin, policy)))
+    document = msgspec.Raw(to_minio_policy_document(await _read_policy_document(admin, policy)))
     if "v" not in admin.query:
         return document
     dates = {"CreateDate": iso_time(policy.created_ms), "UpdateDate": iso_time(policy.changed_ms)}
@@ -108,13 +113,16 @@ async def _get_policy_info(admin: AdminRequest) -> object:
 
 
 async def _list_policies(admin: AdminRequest) -> object:
-    await admin.authorize_for_all("ListPolicies", "GetPolicyVersion")
+    await admin.authorize_on_all_entities("ListPolicies", "GetPolicyVersion")
     policies = [one for one in await _all_policies(admin) if one.account != AWS_ACCOUNT or one.name in MINIO_POLICIES]
-    return {policy.name: msgspec.Raw(to_minio_document(await _read_document(admin, policy))) for policy in policies}
+    return {
+        policy.name: msgspec.Raw(to_minio_policy_document(await _read_policy_document(admin, policy)))
+        for policy in policies
+    }
 
 
 async def _all_policies(admin: AdminRequest) -> list[ManagedPolicy]:
-    policies = [*map(aws_policy, DOCUMENTS), *await admin.list_entities("policy")]
+    policies = [*map(find_built_in_policy, DOCUMENTS), *await admin.list_entities("policy")]
     return [one for one in policies if isinstance(one, ManagedPolicy)]
 
 
@@ -124,20 +132,24 @@ async def _resolve_policy(admin: AdminRequest, name: str) -> ManagedPolicy:
     If there is none, raises Refused: NoSuchPolicy, or AccessDenied if the caller may not read policies.
     """
     is_replaced = name in MINIO_POLICIES and await admin.find_entity("policy", name)
-    policy = (None if is_replaced else aws_policy(name)) or (await admin.require_entity("policy", name)).policy
+    policy = (None if is_replaced else find_built_in_policy(name)) or (
+        await admin.require_entity("policy", name)
+    ).policy
     assert policy is not None, "GetEntity for a policy must return a policy"
     return policy
 
 
-async def _read_document(admin: AdminRequest, policy: ManagedPolicy) -> str:
+async def _read_policy_document(admin: AdminRequest, policy: ManagedPolicy) -> str:
     if policy.account == AWS_ACCOUNT:
         return DOCUMENTS[policy.name][1]
     return (await admin.read(GetPolicyDocument(_policy_entity(policy)))).document
 
 
-async def _delete_old_versions(admin: AdminRequest, policy: ManagedPolicy, *, keep: int) -> None:
+async def _delete_old_policy_versions(admin: AdminRequest, policy: ManagedPolicy, *, keep: int) -> None:
     for number in [one.number for one in reversed(policy.versions) if one.number != policy.default][keep:]:
-        await delete_version(admin.iam_request("DeletePolicyVersion", PolicyArn=arn_of(policy), VersionId=f"v{number}"))
+        await delete_policy_version(
+            admin.iam_request("DeletePolicyVersion", PolicyArn=entity_arn(policy), VersionId=f"v{number}")
+        )
 
 
 def _policy_entity(policy: ManagedPolicy) -> Entity:
@@ -196,7 +208,7 @@ async def _authorize_listing_policies(admin: AdminRequest, holder: Entity) -> No
 async def _list_policy_entities(admin: AdminRequest) -> object:
     """List the policies of the requested users and groups, and who has the requested policies (by default all
     policies)."""
-    await admin.authorize_for_all("ListEntitiesForPolicy", "ListGroupsForUser")
+    await admin.authorize_on_all_entities("ListEntitiesForPolicy", "ListGroupsForUser")
     users, groups, names = (sorted({*admin.query.get(kind, ())}) for kind in ("user", "group", "policy"))
     of_users = []
     for user in users:
@@ -211,7 +223,8 @@ async def _list_policy_entities(admin: AdminRequest) -> object:
             "groups": sorted(one.name for one in holders if isinstance(one, Group)) or None,
         }
         for policy in sorted(await _all_policies(admin), key=lambda one: one.name)
-        if (policy.name in names or not admin.query) and (holders := await admin.list_members(_policy_entity(policy)))
+        if (policy.name in names or not admin.query)
+        and (holders := await admin.list_entity_members(_policy_entity(policy)))
     ]
     return {
         "timestamp": _now_iso(admin),

@@ -4,13 +4,18 @@ from functools import partial
 
 import trio
 
-from api.core.access.external import WebUser, decode_user, is_external_iam_name
-from api.operator.minio.admin.access_keys import keys_by_user
-from api.operator.minio.admin.config import CONFIG_APPLIED_HEADERS, body_text, change_section, read_sections
+from api.core.access.external import WebUser, decode_external_user, is_external_iam_name
+from api.operator.minio.admin.access_keys import service_accounts_by_user
+from api.operator.minio.admin.config import (
+    CONFIG_APPLIED_HEADERS,
+    body_text,
+    change_config_section,
+    read_config_sections,
+)
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
-from api.operator.minio.config.sections import Sections, parse_pairs, variable_name, variables_to_sections
+from api.operator.minio.config.sections import Sections, parse_key_value_pairs, variable_name, variables_to_sections
 from api.operator.minio.config.stored import read_startup_variables, read_stored_variables
-from api.operator.minio.config.variables import parse_switch
+from api.operator.minio.config.variables import parse_on_off_value
 from cluster.errors import Refused, suppress_refused
 from cluster.oidc import minio_role_name
 from metaraft.protocol.iam.queries import ListAccessKeys
@@ -19,16 +24,16 @@ _ADDRESS_KEY = {"ldap": "server_addr", "openid": "config_url"}
 """The key with the server's address for each kind of identity provider. A section without it defines no provider."""
 
 
-async def _read_providers(kind: str, admin: AdminRequest) -> Sections:
+async def _read_identity_providers(kind: str, admin: AdminRequest) -> Sections:
     """Return the configuration of each identity provider of this kind, by name. The default provider is named `_`."""
-    found = ((name.partition(":"), pairs) for name, pairs in (await read_sections(admin)).items())
+    found = ((name.partition(":"), pairs) for name, pairs in (await read_config_sections(admin)).items())
     return {
         own or "_": pairs for (of, _, own), pairs in found if of == f"identity_{kind}" and _ADDRESS_KEY[kind] in pairs
     }
 
 
 async def _read_requested_provider(kind: str, admin: AdminRequest) -> dict[str, str]:
-    if (pairs := (await _read_providers(kind, admin)).get(name := admin.required_parameter("name"))) is None:
+    if (pairs := (await _read_identity_providers(kind, admin)).get(name := admin.required_parameter("name"))) is None:
         raise Refused(
             "NoSuchProvider", f"there is no identity provider {name[:80]!r}; add one with `mc idp {kind} add`"
         )
@@ -49,17 +54,17 @@ def _role_arn_field(admin: AdminRequest, pairs: dict[str, str]) -> dict[str, str
 
 
 async def _add_provider(kind: str, admin: AdminRequest) -> None:
-    if admin.required_parameter("name") in await _read_providers(kind, admin):
+    if admin.required_parameter("name") in await _read_identity_providers(kind, admin):
         raise Refused("ProviderExists", f"this identity provider already exists; change it with `mc idp {kind} update`")
-    if not (pairs := parse_pairs(body_text(admin))).get(_ADDRESS_KEY[kind]):
+    if not (pairs := parse_key_value_pairs(body_text(admin))).get(_ADDRESS_KEY[kind]):
         raise Refused("BadConfig", f"the required key {_ADDRESS_KEY[kind]} is missing")
-    await change_section(admin, _section_name(kind, admin), pairs)
+    await change_config_section(admin, _section_name(kind, admin), pairs)
 
 
 async def _update_provider(kind: str, admin: AdminRequest) -> None:
     """Change the keys of an identity provider. A disabled provider stays disabled unless the call sets `enable`."""
     kept = {"enable": (await _read_requested_provider(kind, admin)).get("enable", "")}
-    await change_section(admin, _section_name(kind, admin), kept | parse_pairs(body_text(admin)))
+    await change_config_section(admin, _section_name(kind, admin), kept | parse_key_value_pairs(body_text(admin)))
 
 
 async def _remove_provider(kind: str, admin: AdminRequest) -> None:
@@ -69,7 +74,7 @@ async def _remove_provider(kind: str, admin: AdminRequest) -> None:
             "BadConfig",
             "this identity provider is set by the server's environment variables; remove them and restart the server",
         )
-    await change_section(admin, _section_name(kind, admin), None)
+    await change_config_section(admin, _section_name(kind, admin), None)
 
 
 async def _get_provider_info(kind: str, admin: AdminRequest) -> object:
@@ -88,9 +93,9 @@ async def _get_provider_info(kind: str, admin: AdminRequest) -> object:
 
 async def _list_providers(kind: str, admin: AdminRequest) -> object:
     return [
-        {"type": kind, "name": name, "enabled": parse_switch(pairs.get("enable", "")) is not False}
+        {"type": kind, "name": name, "enabled": parse_on_off_value(pairs.get("enable", "")) is not False}
         | _role_arn_field(admin, pairs)
-        for name, pairs in ({"_": {"enable": "off"}} | await _read_providers(kind, admin)).items()
+        for name, pairs in ({"_": {"enable": "off"}} | await _read_identity_providers(kind, admin)).items()
     ]
 
 
@@ -98,7 +103,7 @@ async def _list_openid_access_keys(admin: AdminRequest) -> object:
     """Handle `mc idp openid accesskey list`: return the users who have access keys, grouped by provider."""
     wanted = admin.query.get("users", [])
     if wanted or admin.query.get("all") == ["true"]:
-        await admin.authorize_for_all("ListUsers", "ListAccessKeys")
+        await admin.authorize_on_all_entities("ListUsers", "ListAccessKeys")
         names = [one.name for one in await admin.list_entities("user")]
     else:
         names = [admin.call.principal.user_name]
@@ -108,10 +113,10 @@ async def _list_openid_access_keys(admin: AdminRequest) -> object:
     )
     providers = {pairs.get("client_id"): name.partition(":")[2] for name, pairs in in_force.items()}
     found: dict[str, list[object]] = {}
-    for name, listed in (await keys_by_user(admin, filter(is_external_iam_name, names))).items():
+    for name, listed in (await service_accounts_by_user(admin, filter(is_external_iam_name, names))).items():
         with suppress_refused("NoSuchEntity"):
             keys = (await admin.read(ListAccessKeys(admin.entity("user", name)))).keys
-            user = next((decode_user(key.external) for key in keys if key.external), None)
+            user = next((decode_external_user(key.external) for key in keys if key.external), None)
             if isinstance(user, WebUser) and (not wanted or {name, user.subject, user.name} & {*wanted}):
                 about = {"minioAccessKey": name, "ID": user.subject, "readableName": user.name}
                 found.setdefault(providers.get(user.audience) or "_", []).append({**about, **listed})

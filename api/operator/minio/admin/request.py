@@ -115,7 +115,7 @@ class AdminRequest:
         self.call = replace(self.call, authorization=AuthorizationState())
         return IamRequest(action, given, self.call, self.facts, self.parts.iam)
 
-    async def authorize_for_all(self, *actions: str) -> None:
+    async def authorize_on_all_entities(self, *actions: str) -> None:
         """Check that the caller may perform these IAM actions on all entities. Raises Refused (AccessDenied)
         otherwise."""
         for action in actions:
@@ -168,7 +168,7 @@ class AdminRequest:
             lambda after: ListEntities(kind, self.root_account, after=after, limit=ITEMS_MAX)
         )
 
-    async def list_members(self, entity: Entity) -> list[User | Group | ManagedPolicy]:
+    async def list_entity_members(self, entity: Entity) -> list[User | Group | ManagedPolicy]:
         """Return the users in a group, or the users and groups that have a policy, without an authorization check."""
         with suppress_refused("NoSuchEntity"):  # a built-in policy is not stored until it is first attached
             return await self._read_all_pages(lambda after: ListEntityMembers(entity, after=after, limit=ITEMS_MAX))

@@ -16,7 +16,7 @@ import trio
 from api.core.access.call import Call
 from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
 from api.core.access.principal import Context, common_condition_keys
-from api.core.operations.bucket_pages import read_buckets, usage_by_name
+from api.core.operations.bucket_pages import read_buckets, usage_by_bucket_name
 from api.core.operations.quotas import all_quotas
 from api.operator.metrics import host
 from api.operator.metrics.siblings import ReadMetrics
@@ -69,7 +69,7 @@ class ScrapeHandler:
         path = request.path.decode("latin-1")
         async with self._lock:
             if self._reading is None or trio.current_time() >= self._read_at + CACHE_S:
-                self._reading, self._read_at = await self._read_snapshot(request.deadline), trio.current_time()
+                self._reading, self._read_at = await self._read_metrics_snapshot(request.deadline), trio.current_time()
             reading = self._reading
             # Always reread the process counters: cached values could be lower than those that another process has just
             # returned.
@@ -77,7 +77,7 @@ class ScrapeHandler:
             resources = host.read_process_resources(self._parts.config, name, reading.processes[name])
             reading.resources = await trio.to_thread.run_sync(list, resources)
             if reading.total is not None and reading.buckets is None and has_bucket_series(path):
-                await self._read_buckets(reading, request.deadline)
+                await self._read_bucket_usage(reading, request.deadline)
         body = render_metrics(path, reading).encode()
         return Response(200, _HEADERS, body, length=len(body))
 
@@ -115,15 +115,15 @@ class ScrapeHandler:
         context = Context(request.client, lambda: facts)
         await self._parts.authorizer.administrators.require("trilith:ReadStatus", call, context)
 
-    async def _read_snapshot(self, deadline: float) -> MetricsSnapshot:
+    async def _read_metrics_snapshot(self, deadline: float) -> MetricsSnapshot:
         reading = MetricsSnapshot(status := await self._parts.status(), {}, [])
         if "quotas" not in status.unknown:
             with suppress(Unavailable):
                 reading.total = await self._parts.iam.meta.read(GetUsage(""), deadline=deadline)
         return reading
 
-    async def _read_buckets(self, reading: MetricsSnapshot, deadline: float) -> None:
+    async def _read_bucket_usage(self, reading: MetricsSnapshot, deadline: float) -> None:
         calls = MetaCalls(self._parts.iam.meta, until=deadline)
-        buckets = usage_by_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
+        buckets = usage_by_bucket_name(await read_buckets(calls.read, ListBuckets(limit=BUCKETS_MAX, with_usage=True)))
         reading.quotas = {one.name: one.limit.bytes for one in await all_quotas(calls) if one.kind == "bucket"}
         reading.buckets = buckets

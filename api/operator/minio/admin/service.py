@@ -17,20 +17,20 @@ from cluster.config import Config
 from cluster.errors import Refused
 from cluster.identity import file_version
 from cluster.local.hosts import is_reachable_by_other_hosts
-from cluster.process import find_process
+from cluster.process import find_process_by_pid_file
 from cluster.work_folder import PID_FILE, RUN_NAME
 
 _SIGNAL_WAIT_S = 0.3
 """How long to wait after sending a signal, so that the other processes act on it before the caller's next request."""
 
 
-async def restart_apis(config: Config) -> None:
+async def restart_api_processes(config: Config) -> None:
     """Restart this host's API processes immediately, keeping their ports open (`api.runtime.server.kept_ports`).
 
     Requests in progress are completed.
     """
     for api in config.api:
-        if process := find_process(config.path(config.run) / f"{api.name}.pid"):
+        if process := find_process_by_pid_file(config.path(config.run) / f"{api.name}.pid"):
             process.send_signal(signal.SIGURG)
     await trio.sleep(_SIGNAL_WAIT_S)
 
@@ -43,7 +43,7 @@ async def _handle_service_action(admin: AdminRequest) -> object:
             "NotImplemented",
             f"This cluster cannot {action[:20]} through the admin API; to stop a host, run `trilith down` on it.",
         )
-    if (supervisor := find_process(Path(config.base, RUN_NAME, PID_FILE))) is None:
+    if (supervisor := find_process_by_pid_file(Path(config.base, RUN_NAME, PID_FILE))) is None:
         raise Refused(
             "NotImplemented", "This process has no supervisor; stop or restart it with the tool that started it."
         )
@@ -53,7 +53,7 @@ async def _handle_service_action(admin: AdminRequest) -> object:
             supervisor.send_signal(signal.SIGTERM if action == "stop" else signal.SIGUSR2)
             await trio.sleep(_SIGNAL_WAIT_S)
         else:
-            await restart_apis(config)
+            await restart_api_processes(config)
     return {"action": action, "dryRun": is_dry, "results": [{"host": socket.gethostname()}]}
 
 

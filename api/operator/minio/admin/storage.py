@@ -8,8 +8,8 @@ from api.core.access.authorizer import AUTHORIZATION_SETTINGS
 from api.core.access.policies.minio import merged_policy
 from api.core.events.registry import read_targets
 from api.core.events.targets import minio_arn
-from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
-from api.operator.minio.admin.policies import to_minio_document
+from api.core.operations.bucket_pages import read_all_buckets, usage_by_bucket_name
+from api.operator.minio.admin.policies import to_minio_policy_document
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.operator.schema import ChunkdFacts, RoomFacts
 from api.protocols.iam.entities.aws_policies import DOCUMENTS
@@ -50,7 +50,9 @@ async def _set_quota(admin: AdminRequest) -> None:
 async def _get_quota(admin: AdminRequest) -> object:
     name, operations = admin.required_parameter("bucket"), admin.parts.operations
     await admin.authorize_admin_action("trilith:ReadStatus", f"arn:aws:s3:::{name}")
-    quotas = await operations.quotas.for_bucket((await operations.buckets.find(name, admin.call)).bucket, admin.call)
+    quotas = await operations.quotas.quotas_for_bucket(
+        (await operations.buckets.find(name, admin.call)).bucket, admin.call
+    )
     size = next((quota.limit.bytes for quota in quotas if quota.kind == "bucket"), 0)
     return _Quota(size, size, "hard" if size else "")
 
@@ -58,7 +60,7 @@ async def _get_quota(admin: AdminRequest) -> object:
 async def _get_data_usage(admin: AdminRequest) -> object:
     await admin.authorize_admin_action("trilith:ReadStatus")
     await admin.parts.authorizer.require("s3:ListAllMyBuckets", "", "", admin.call, admin.context)
-    usages = usage_by_name(await _list_buckets_with_usage(admin))
+    usages = usage_by_bucket_name(await _list_buckets_with_usage(admin))
     buckets = {name: {"size": usage.bytes, "objectsCount": usage.objects} for name, usage in usages.items()}
     return {
         "lastUpdate": iso_time(int(admin.parts.iam.now() * 1000)),
@@ -75,7 +77,7 @@ async def _get_account_info(admin: AdminRequest) -> object:
     principal = await admin.parts.iam.authorizer.current_principal(call)
     listed = await _list_buckets_with_usage(admin, AUTHORIZATION_SETTINGS)
     asked = ("s3:ListBucket", ""), ("s3:GetBucketLocation", ""), ("s3:PutObject", "*")
-    permissions = await admin.parts.authorizer.allows_for_buckets(listed, asked, call, admin.context)
+    permissions = await admin.parts.authorizer.check_access_to_listed_buckets(listed, asked, call, admin.context)
     for bucket, usage, (lists, locates, writes) in zip(listed.buckets, listed.usages, permissions, strict=True):
         if lists or locates or writes:
             access = {"read": lists or locates, "write": writes}
@@ -85,7 +87,7 @@ async def _get_account_info(admin: AdminRequest) -> object:
             buckets.append(entry)
     caller, is_root = principal.caller, principal.kind == "root"
     policies = [one.policy.text for one in caller.limiting_policies[-1:] or caller.identity_policies]
-    policy = merged_policy(map(to_minio_document, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
+    policy = merged_policy(map(to_minio_policy_document, [DOCUMENTS["consoleAdmin"][1]] if is_root else policies))
     name = call.notes.access_key if is_root else principal.display_name
     return {
         "AccountName": name,

@@ -9,7 +9,7 @@ import msgspec
 
 from api.core.access.permissions import DISABLED, DISABLING_POLICY
 from api.core.access.policies.minio import ROOT_KEYS_PATH
-from api.operator.minio.admin.access_keys import find_key, prepare_new_key, seal_changed_secret
+from api.operator.minio.admin.access_keys import encrypt_secret_if_changed, find_access_key, prepare_new_access_key
 from api.operator.minio.admin.policies import policy_names
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
 from api.protocols.iam.entities.access_keys import add_key, change_key
@@ -35,10 +35,10 @@ async def _add_user(admin: AdminRequest) -> None:
     if not active:  # check that the caller may add the deny-all policy before deactivating the key
         await admin.iam_request("PutUserPolicy").authorize(owner)
     if (key := await _find_key_named_like_user(admin, name)) is not None:
-        change = ChangeAccessKey(name, active, sealed_secret=seal_changed_secret(admin, key, new.secret_key))
+        change = ChangeAccessKey(name, active, sealed_secret=encrypt_secret_if_changed(admin, key, new.secret_key))
         await change_key(admin.iam_request("CreateAccessKey"), owner, change)
     else:
-        key = await prepare_new_key(admin, name, Credentials(name, new.secret_key))
+        key = await prepare_new_access_key(admin, name, Credentials(name, new.secret_key))
         if await admin.find_entity("user", name) is None:
             await create_user(admin.iam_request("CreateUser", UserName=name))
         await add_key(admin.iam_request("CreateAccessKey"), owner, msgspec.structs.replace(key, active=active))
@@ -81,7 +81,7 @@ async def _get_user_info(admin: AdminRequest) -> object:
 
 
 async def _list_users(admin: AdminRequest) -> object:
-    await admin.authorize_for_all("ListUsers", *_USER_DETAIL_ACTIONS)
+    await admin.authorize_on_all_entities("ListUsers", *_USER_DETAIL_ACTIONS)
     return {
         user.name: await _describe_user(admin, found)
         for user in await admin.list_entities("user")
@@ -99,7 +99,7 @@ async def _describe_user(admin: AdminRequest, found: EntityFound) -> object:
 
 
 async def _find_key_named_like_user(admin: AdminRequest, name: str) -> AccessKey | None:
-    found = await find_key(admin, name)
+    found = await find_access_key(admin, name)
     is_own = (
         found
         and (found.user.account, found.user.name) == (admin.root_account, name)

@@ -3,7 +3,7 @@ set."""
 
 import re
 
-from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_switch
+from api.operator.minio.config.variables import PREFIX, MinioVariables, parse_on_off_value
 from cluster.errors import Refused
 
 _UNSUPPORTED_PROTECTIONS = {
@@ -35,11 +35,11 @@ _UNSUPPORTED_PROTECTIONS = {
 def find_unsupported_protections(variables: MinioVariables) -> dict[str, str]:
     """Return the variables that request a protection which Trilith does not provide, each with the reason."""
     found = {}
-    for name in variables.unused:
+    for name in variables.unused_variable_names:
         for pattern, reason in _UNSUPPORTED_PROTECTIONS.items():
             if (
                 re.fullmatch(PREFIX + pattern, name)
-                and parse_switch(variables.get_text(name[len(PREFIX) :])) is not False
+                and parse_on_off_value(variables.get_text(name[len(PREFIX) :])) is not False
             ):
                 found[name] = reason
     if variables.get_bool("API_ROOT_ACCESS") is False:
@@ -70,7 +70,7 @@ def requested_parity(variables: MinioVariables) -> int:
     raise Refused("BadConfig", f"{PREFIX}STORAGE_CLASS_STANDARD is {text!r}; it must have the form EC:2")
 
 
-def check_parity(parity: int, copies: int, coded: str) -> None:
+def check_redundancy_meets_parity(parity: int, copies: int, coded: str) -> None:
     """Check that new buckets with these settings survive the loss of `parity` drives. Raises Refused (BadConfig)
     otherwise."""
     if parity > (survived := int(coded.partition("+")[2]) if "+" in coded else copies - 1):

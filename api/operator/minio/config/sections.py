@@ -72,7 +72,7 @@ _PAIR = re.compile(r"""(?:^|\s)([a-z0-9_]+)=("[^"]*"(?!\S)|'[^']*'(?!\S))?""")
 _DN_ATTRIBUTES = ("c", "cn", "dc", "l", "o", "ou", "st", "uid")
 
 
-def parse_pairs(text: str) -> dict[str, str]:
+def parse_key_value_pairs(text: str) -> dict[str, str]:
     """Parse `key=value key="a value"` into a dictionary. Raises Refused (BadConfig) if the text is malformed.
 
     `mc` joins its arguments without quoting them, so a value extends up to the next key.
@@ -88,22 +88,22 @@ def parse_pairs(text: str) -> dict[str, str]:
     return pairs
 
 
-def parse_lines(text: str) -> Sections:
+def parse_config_lines(text: str) -> Sections:
     """Parse configuration lines into sections, skipping empty lines and comments. Raises Refused (BadConfig)."""
     found: Sections = {}
     for line in map(str.strip, text.splitlines()):
         if line and not line.startswith("#"):
             name, _, pairs = line.partition(" ")
-            found.setdefault(name, {}).update(parse_pairs(pairs))
+            found.setdefault(name, {}).update(parse_key_value_pairs(pairs))
     return found
 
 
-def format_line(name: str, pairs: Mapping[str, str]) -> str:
-    """Format a section as a line that `parse_lines` can read back."""
+def format_config_line(name: str, pairs: Mapping[str, str]) -> str:
+    """Format a section as a line that `parse_config_lines` can read back."""
     return " ".join([name, *(f'{key}="{value}"' if " " in value else f"{key}={value}" for key, value in pairs.items())])
 
 
-def allowed_keys(name: str) -> tuple[str, ...]:
+def allowed_section_keys(name: str) -> tuple[str, ...]:
     """Return the keys that a section may have. Raises Refused (BadConfig) for an unknown subsystem or an invalid id."""
     subsystem, _, own = name.partition(":")
     if subsystem not in KEYS:
@@ -119,7 +119,7 @@ def variable_name(name: str, key: str) -> str:
     """Return the name of the variable that is equivalent to a section's key. Raises Refused (BadConfig) for an unknown
     key."""
     subsystem, _, own = name.partition(":")
-    if key not in (keys := allowed_keys(name)):
+    if key not in (keys := allowed_section_keys(name)):
         raise Refused("BadConfig", f"{subsystem} has no key {key[:80]!r}; its keys are: {', '.join(keys)}")
     return f"{PREFIX}{subsystem}_{key}".upper() + ("" if own in ("", "_") else f"_{own}")
 
@@ -129,7 +129,7 @@ def section_to_variables(name: str, pairs: Mapping[str, str]) -> dict[str, str]:
 
     Raises Refused (BadConfig) for an unknown key.
     """
-    enabled = {"enable": pairs.get("enable") or "on"} if "enable" in allowed_keys(name) else {}
+    enabled = {"enable": pairs.get("enable") or "on"} if "enable" in allowed_section_keys(name) else {}
     return {variable_name(name, key): value for key, value in {**pairs, **enabled}.items()}
 
 

@@ -34,7 +34,9 @@ def export_startup_variables(variables: MinioVariables) -> None:
     environment."""
     keys = dict.fromkeys(("ROOT_USER", "ROOT_PASSWORD", "ACCESS_KEY", "SECRET_KEY", "KMS_SECRET_KEY"), "")
     files = {str(file.absolute()): file_version(file) for file in variables.files}
-    os.environ[_START_VARIABLE] = msgspec.json.encode(StartupVariables(variables.with_secrets(keys), files)).decode()
+    os.environ[_START_VARIABLE] = msgspec.json.encode(
+        StartupVariables(variables.variables_with_plain_secrets(keys), files)
+    ).decode()
 
 
 def read_startup_variables() -> StartupVariables:

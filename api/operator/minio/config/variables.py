@@ -50,11 +50,11 @@ class MinioVariables:
         self._from_files: dict[str, str] = {}
 
     @property
-    def unused(self) -> list[str]:
+    def unused_variable_names(self) -> list[str]:
         """The full names of the variables that have not been read."""
         return sorted(PREFIX + name for name in self._unused)
 
-    def with_secrets(self, secrets: Mapping[str, str]) -> dict[str, str]:
+    def variables_with_plain_secrets(self, secrets: Mapping[str, str]) -> dict[str, str]:
         """Return all variables by their full names, with secrets as plain values.
 
         The given `secrets`, and the secrets that were read from files, replace both `NAME` and `NAME_FILE`.
@@ -82,9 +82,9 @@ class MinioVariables:
 
     def get_bool(self, *names: str) -> bool | None:
         """Return whether a boolean variable is on, or None if it is absent."""
-        if (text := self.get_text(*names)) and parse_switch(text) is None:
+        if (text := self.get_text(*names)) and parse_on_off_value(text) is None:
             raise Refused("BadConfig", f"{PREFIX}{names[0]} is {text!r}; it must be on or off")
-        return parse_switch(text)
+        return parse_on_off_value(text)
 
     def get_secret(self, *names: str) -> str:
         """Return the value of a secret variable. The file in `NAME_FILE` takes precedence over `NAME`.
@@ -117,7 +117,7 @@ class MinioVariables:
         return value
 
 
-def parse_switch(text: str) -> bool | None:
+def parse_on_off_value(text: str) -> bool | None:
     """Parse a boolean value such as `on` or `off`. Returns None if the text is not recognized."""
     return _BOOLEAN_VALUES.get(text.lower())
 

@@ -15,17 +15,17 @@ import msgspec
 from api.core.access.external import (
     EXTERNAL_USERS_LEVEL,
     ExternalUser,
-    encode_user,
-    iam_path_for_external,
+    encode_external_user,
+    iam_path_for_external_identity,
     is_external_iam_name,
 )
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import entity_xml
-from api.protocols.iam.protocol.arns import arn_of, build_arn, new_id, validation_error
+from api.protocols.iam.protocol.arns import build_arn, entity_arn, new_entity_id, validation_error
 from api.protocols.iam.protocol.authorization import Resource, access_denied_error
 from api.protocols.iam.protocol.permissions import ALL_PERMISSIONS
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
-from api.protocols.iam.protocol.responses import member_list, time_element
+from api.protocols.iam.protocol.responses import time_element, xml_member_list
 from api.protocols.s3.protocol.xml import element, group
 from cluster.errors import Refused, suppress_refused
 from cluster.identity import Credentials, random_credentials
@@ -34,7 +34,7 @@ from metaraft.protocol.iam.model import AccessKey, Entity, User
 from metaraft.protocol.iam.queries import GetIdentity, ListAccessKeys
 
 
-def _key_owner(request: IamRequest) -> Entity:
+def _access_key_owner(request: IamRequest) -> Entity:
     """Return the user whose access keys the request refers to, which is the caller by default.
 
     For a root user, the returned entity has an empty account, because root users are stored without an account.
@@ -44,7 +44,7 @@ def _key_owner(request: IamRequest) -> Entity:
     return Entity("user", "" if request.caller.kind == "root" else request.account, request.caller_user_name)
 
 
-async def _authorize(
+async def _authorize_access_key_action(
     request: IamRequest, owner: Entity, access_key: str = "", *, grants_permissions: bool = False
 ) -> None:
     """Check that the caller may perform the request's action on the access keys of `owner`.
@@ -77,7 +77,7 @@ async def _authorize(
             caller = (await gate.current_principal(call)).caller
             is_own = found.user.name == caller.facts.get("aws:username")
             if not is_own or caller.key_policy is not None or caller.session_policies:
-                granted = await gate.policies_of(owner, call)
+                granted = await gate.read_entity_policies(owner, call)
         return replace(await request.read_resource(owner), granted=granted)
 
     await request.authorize_resource(find_resource)
@@ -111,7 +111,7 @@ async def _access_key_exists(request: IamRequest, access_key: str) -> bool:
 
 async def create_access_key(request: IamRequest) -> str:
     """Handle the IAM action CreateAccessKey."""
-    owner = _key_owner(request)
+    owner = _access_key_owner(request)
     made, sealer = _generate_credentials(request, owner), request.services.sealer
     sealed = sealer.seal(made.secret_key, made.access_key)
     await add_key(request, owner, AccessKey(made.access_key, owner.name, sealed))
@@ -133,7 +133,7 @@ async def add_key(
     If `owner` is the stand-in (the placeholder IAM user) of an LDAP or OpenID Connect user other than the caller,
     `external` must be that user. The stand-in is created if it does not exist.
     """
-    await _authorize(request, owner, grants_permissions=True)
+    await _authorize_access_key_action(request, owner, grants_permissions=True)
     if owner.name == request.call.principal.user_name:
         external = external or request.call.principal.external
     if external is not None:
@@ -141,22 +141,27 @@ async def add_key(
             EXTERNAL_USERS_LEVEL, "An access key for an LDAP or OpenID Connect user"
         )
         user = User(
-            owner.name, new_id("user"), owner.name, "", account=owner.account, path=iam_path_for_external(external)
+            owner.name,
+            new_entity_id("user"),
+            owner.name,
+            "",
+            account=owner.account,
+            path=iam_path_for_external_identity(external),
         )
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreateUser(user))
-        key = msgspec.structs.replace(key, external=encode_user(external))
+        key = msgspec.structs.replace(key, external=encode_external_user(external))
     elif is_external_iam_name(owner.name):  # the key would stay valid after the user is removed from the directory
         raise validation_error(
             "this IAM user is a placeholder for an LDAP or OpenID Connect user, who must sign in to create access keys"
         )
-    expires_ms = min(filter(None, (key.expires_ms, await _caller_expiry_ms(request))), default=0)
+    expires_ms = min(filter(None, (key.expires_ms, await _caller_key_expiry_ms(request))), default=0)
     key = msgspec.structs.replace(key, expires_ms=expires_ms)
     await request.commit(AddAccessKey(key, owner.account))
     return key
 
 
-async def _caller_expiry_ms(request: IamRequest) -> int:
+async def _caller_key_expiry_ms(request: IamRequest) -> int:
     """Return the expiry time of the caller's access key, or of the key that created the caller's session. 0 means
     never."""
     key = await request.caller_long_term_key()
@@ -180,14 +185,14 @@ def _generate_credentials(request: IamRequest, owner: Entity) -> Credentials:
 
 async def list_access_keys(request: IamRequest) -> str:
     """Handle the IAM action ListAccessKeys."""
-    owner = _key_owner(request)
-    await _authorize(request, owner)
+    owner = _access_key_owner(request)
+    await _authorize_access_key_action(request, owner)
     found: tuple[AccessKey, ...] = ()
     # An LDAP or OpenID Connect user has no placeholder IAM user until the user's first access key is created.
     with suppress_refused(*["NoSuchEntity"] if is_external_iam_name(owner.name) else []):
         found = (await request.read(ListAccessKeys(owner))).keys
     keys, end = request.paginate(found, lambda key: key.access_key)
-    return member_list("AccessKeyMetadata", [entity_xml.render_access_key(key) for key in keys]) + end
+    return xml_member_list("AccessKeyMetadata", [entity_xml.render_access_key(key) for key in keys]) + end
 
 
 async def update_access_key(request: IamRequest) -> None:
@@ -195,7 +200,7 @@ async def update_access_key(request: IamRequest) -> None:
     access_key, status = request.required_parameter("AccessKeyId"), request.required_parameter("Status")
     if status not in ("Active", "Inactive"):
         raise validation_error(f"Status is {status[:40]!r}; it must be Active or Inactive")
-    await change_key(request, _key_owner(request), ChangeAccessKey(access_key, active=status == "Active"))
+    await change_key(request, _access_key_owner(request), ChangeAccessKey(access_key, active=status == "Active"))
 
 
 async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey) -> None:
@@ -205,7 +210,7 @@ async def change_key(request: IamRequest, owner: Entity, change: ChangeAccessKey
     """
     renews = (change.sealed_secret, change.policy, change.expires_ms) != (None, None, None)
     grants_permissions = renews or bool(change.active)
-    await _authorize(request, owner, change.access_key, grants_permissions=grants_permissions)
+    await _authorize_access_key_action(request, owner, change.access_key, grants_permissions=grants_permissions)
     if grants_permissions:
         await _check_key_expires_no_later_than_callers(request, change, renews=renews)
     await request.commit(change)
@@ -218,7 +223,7 @@ async def _check_key_expires_no_later_than_callers(
 
     Raises Refused: AccessDenied if it does, or NoSuchAccessKey.
     """
-    limit_ms = await _caller_expiry_ms(request)
+    limit_ms = await _caller_key_expiry_ms(request)
     if not limit_ms:
         return
     found = await request.read(GetIdentity(change.access_key))
@@ -226,13 +231,13 @@ async def _check_key_expires_no_later_than_callers(
     if (renews or not found.key.active) and not 0 < expires_ms <= limit_ms:
         reason = "the access key would expire later than the caller's own access key"
         request.call.notes.record_denial(reason)
-        raise access_denied_error(request.caller, f"iam:{request.action}", arn_of(found.user), reason)
+        raise access_denied_error(request.caller, f"iam:{request.action}", entity_arn(found.user), reason)
 
 
 async def delete_access_key(request: IamRequest) -> None:
     """Handle the IAM action DeleteAccessKey."""
     access_key = request.required_parameter("AccessKeyId")
-    await _authorize(request, _key_owner(request), access_key)
+    await _authorize_access_key_action(request, _access_key_owner(request), access_key)
     await request.commit(RemoveAccessKey(access_key))
 
 

@@ -23,7 +23,7 @@ from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 _CREATED_MS = 1_767_225_600_000  # 2026-01-01, an arbitrary creation date that is only displayed
 
 
-def _allow_document(*actions: str, on: str | tuple[str, ...] = "*") -> str:
+def _build_allow_policy_document(*actions: str, on: str | tuple[str, ...] = "*") -> str:
     statement = {"Effect": "Allow", "Action": actions, "Resource": on}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
@@ -42,38 +42,53 @@ _CLUSTER_READ_ACTIONS = ("trilith:ReadNamedKeys", "trilith:ReadStatus", "trilith
 _BUCKETS = ("arn:aws:s3:::*",)
 
 MINIO_POLICIES = {
-    "consoleAdmin": ("Grants the same permissions as ClusterAdministrator.", _allow_document("*", "trilith:*")),
-    "diagnostics": ("Allows reading the status and the metrics of the cluster.", _allow_document("trilith:ReadStatus")),
+    "consoleAdmin": (
+        "Grants the same permissions as ClusterAdministrator.",
+        _build_allow_policy_document("*", "trilith:*"),
+    ),
+    "diagnostics": (
+        "Allows reading the status and the metrics of the cluster.",
+        _build_allow_policy_document("trilith:ReadStatus"),
+    ),
     "readonly": (
         "Allows reading objects, but not listing them.",
-        _allow_document("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
+        _build_allow_policy_document("s3:GetBucketLocation", "s3:GetObject", "s3:GetObjectVersion", on=_BUCKETS),
     ),
-    "readwrite": ("Allows all actions on buckets and objects.", _allow_document("s3:*", on=_BUCKETS)),
-    "writeonly": ("Allows uploading objects.", _allow_document("s3:PutObject", on=_BUCKETS)),
+    "readwrite": ("Allows all actions on buckets and objects.", _build_allow_policy_document("s3:*", on=_BUCKETS)),
+    "writeonly": ("Allows uploading objects.", _build_allow_policy_document("s3:PutObject", on=_BUCKETS)),
 }
 
 DOCUMENTS: dict[str, tuple[str, str]] = MINIO_POLICIES | {
     "AWSDenyAll": ("Denies all actions.", json.dumps(_DENY_ALL)),
-    "AdministratorAccess": ("Allows all actions in the account.", _allow_document("*")),
-    "AmazonS3FullAccess": ("Allows all actions on buckets and objects.", _allow_document("s3:*")),
-    "AmazonS3ReadOnlyAccess": ("Allows reading buckets and objects.", _allow_document("s3:Get*", "s3:List*")),
+    "AdministratorAccess": ("Allows all actions in the account.", _build_allow_policy_document("*")),
+    "AmazonS3FullAccess": ("Allows all actions on buckets and objects.", _build_allow_policy_document("s3:*")),
+    "AmazonS3ReadOnlyAccess": (
+        "Allows reading buckets and objects.",
+        _build_allow_policy_document("s3:Get*", "s3:List*"),
+    ),
     "ClusterAdministrator": (
         "Allows administering the cluster, and all actions in the account.",
-        _allow_document("*", "trilith:*"),
+        _build_allow_policy_document("*", "trilith:*"),
     ),
     "ClusterReadOnly": (
         "Allows viewing the cluster, its users and the names of buckets, but not objects.",
-        _allow_document(*_CLUSTER_READ_ACTIONS, "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
+        _build_allow_policy_document(*_CLUSTER_READ_ACTIONS, "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
     ),
-    "IAMFullAccess": ("Allows all actions on users, groups, roles and policies.", _allow_document("iam:*")),
+    "IAMFullAccess": (
+        "Allows all actions on users, groups, roles and policies.",
+        _build_allow_policy_document("iam:*"),
+    ),
     "IAMReadOnlyAccess": (
         "Allows reading users, groups, roles and policies.",
-        _allow_document("iam:Get*", "iam:List*"),
+        _build_allow_policy_document("iam:Get*", "iam:List*"),
     ),
-    "IAMUserChangePassword": ("Allows users to change their own password.", _allow_document("iam:ChangePassword")),
+    "IAMUserChangePassword": (
+        "Allows users to change their own password.",
+        _build_allow_policy_document("iam:ChangePassword"),
+    ),
     "ManageOwnKeys": (
         "Allows users to create, change and delete their own access keys.",
-        _allow_document("iam:*AccessKey*", on=OWN_USER_ARNS),
+        _build_allow_policy_document("iam:*AccessKey*", on=OWN_USER_ARNS),
     ),
     "PowerUserAccess": (
         "Allows all actions except changing users, groups, roles and policies.",
@@ -81,19 +96,19 @@ DOCUMENTS: dict[str, tuple[str, str]] = MINIO_POLICIES | {
     ),
     "ReadOnlyAccess": (
         "Allows reading everything in the account.",
-        _allow_document("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
+        _build_allow_policy_document("s3:Get*", "s3:List*", "iam:Get*", "iam:List*", "sts:GetCallerIdentity"),
     ),
 }
 """The description and the document of each built-in policy, keyed by policy name."""
 
 
-def overrides_built_in(name: str) -> bool:
+def overrides_built_in_policy(name: str) -> bool:
     """Return whether an account's own policy with this name takes precedence over the built-in policy of the same name
     when a command refers to a policy by name, as in MinIO."""
     return name.lower() in map(str.lower, MINIO_POLICIES)
 
 
-def aws_policy(name: str) -> ManagedPolicy | None:
+def find_built_in_policy(name: str) -> ManagedPolicy | None:
     """Return the built-in policy with this name, or None."""
     if name not in DOCUMENTS:
         return None
@@ -111,7 +126,7 @@ def aws_policy(name: str) -> ManagedPolicy | None:
 async def read_policy(request: IamRequest, policy: Entity) -> ManagedPolicy:
     """Return a managed policy, either built in or stored. Raises Refused (NoSuchEntity) if it does not exist."""
     of_aws = policy.account == AWS_ACCOUNT
-    found = aws_policy(policy.name) if of_aws else (await request.read(GetEntity(policy))).policy
+    found = find_built_in_policy(policy.name) if of_aws else (await request.read(GetEntity(policy))).policy
     if found is None:
         raise Refused("NoSuchEntity", f"Policy {policy.name} does not exist or is not attachable.")
     return found
@@ -127,7 +142,7 @@ async def read_compiled_policy(request: IamRequest, policy: Entity) -> Policy:
     return compile_stored_policy((await request.read_for_authorization(GetPolicyDocument(policy))).document, "identity")
 
 
-def modifiable_policy(request: IamRequest) -> Entity:
+def require_modifiable_policy(request: IamRequest) -> Entity:
     """Return the policy in the parameter `PolicyArn`, for an action that modifies it.
 
     Raises Refused (AccessDenied) if it is a built-in policy.
@@ -138,12 +153,12 @@ def modifiable_policy(request: IamRequest) -> Entity:
     return policy
 
 
-async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
+async def store_built_in_policy(request: IamRequest, policy: Entity) -> None:
     """Store a built-in policy in the metadata unless it is already stored. Does nothing for other policies.
 
     Raises Refused (NoSuchEntity, LevelTooLow).
     """
-    found = aws_policy(policy.name) if policy.account == AWS_ACCOUNT else None
+    found = find_built_in_policy(policy.name) if policy.account == AWS_ACCOUNT else None
     if found is None:
         return
     try:

@@ -3,8 +3,8 @@
 from urllib.parse import quote
 
 from api.core.access.identities import stored_policy_document
-from api.protocols.iam.protocol.arns import arn_of
-from api.protocols.iam.protocol.responses import member_list, tags_element, time_element
+from api.protocols.iam.protocol.arns import entity_arn
+from api.protocols.iam.protocol.responses import tags_element, time_element, xml_member_list
 from api.protocols.s3.protocol.xml import element, group
 from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
@@ -25,7 +25,7 @@ def _render_common_elements(kind: str, entity: User | Group | Role | InstancePro
         element("Path", entity.path)
         + element(f"{kind}Name", entity.name)
         + element(f"{kind}Id", entity_id)
-        + element("Arn", arn_of(entity))
+        + element("Arn", entity_arn(entity))
         + time_element("CreateDate", entity.created_ms)
     )
 
@@ -34,7 +34,7 @@ def render_user(entity: User, boundary: ManagedPolicy | None = None) -> str:
     """Return the content of the XML element `User`."""
     return (
         _render_common_elements("User", entity, entity.canonical_id)
-        + _render_boundary(boundary)
+        + _render_permissions_boundary(boundary)
         + (tags_element(entity.tags) if entity.tags else "")
     )
 
@@ -51,16 +51,16 @@ def render_role(entity: Role, boundary: ManagedPolicy | None = None) -> str:
         + element("AssumeRolePolicyDocument", percent_encode(stored_policy_document(entity.trust_policy)))
         + (element("Description", entity.description) if entity.description else "")
         + element("MaxSessionDuration", entity.session_s_max)
-        + _render_boundary(boundary)
+        + _render_permissions_boundary(boundary)
         + (tags_element(entity.tags) if entity.tags else "")
     )
 
 
-def render_profile(entity: InstanceProfile, its_role: Role | None) -> str:
+def render_instance_profile(entity: InstanceProfile, its_role: Role | None) -> str:
     """Return the content of the XML element `InstanceProfile`."""
     return (
         _render_common_elements("InstanceProfile", entity, entity.profile_id)
-        + member_list("Roles", [] if its_role is None else [render_role(its_role)])
+        + xml_member_list("Roles", [] if its_role is None else [render_role(its_role)])
         + (tags_element(entity.tags) if entity.tags else "")
     )
 
@@ -80,7 +80,7 @@ def render_policy(entity: ManagedPolicy) -> str:
     return (
         element("PolicyName", entity.name)
         + element("PolicyId", entity.policy_id)
-        + element("Arn", arn_of(entity))
+        + element("Arn", entity_arn(entity))
         + element("Path", entity.path)
         + element("DefaultVersionId", f"v{entity.default}")
         + counts
@@ -115,7 +115,7 @@ def render_access_key(entity: AccessKey, secret: str | None = None) -> str:
 
 def render_attached_policy(entity: ManagedPolicy) -> str:
     """Return the content of one member of the XML list `AttachedPolicies`."""
-    return element("PolicyName", entity.name) + element("PolicyArn", arn_of(entity))
+    return element("PolicyName", entity.name) + element("PolicyArn", entity_arn(entity))
 
 
 def percent_encode(document: str) -> str:
@@ -123,8 +123,8 @@ def percent_encode(document: str) -> str:
     return quote(document, safe="")
 
 
-def _render_boundary(entity: ManagedPolicy | None) -> str:
+def _render_permissions_boundary(entity: ManagedPolicy | None) -> str:
     if entity is None:
         return ""
-    found = element("PermissionsBoundaryType", "Policy") + element("PermissionsBoundaryArn", arn_of(entity))
+    found = element("PermissionsBoundaryType", "Policy") + element("PermissionsBoundaryArn", entity_arn(entity))
     return group("PermissionsBoundary", found)

@@ -6,19 +6,19 @@ from functools import partial
 
 from api.core.access.identities import compile_stored_policy
 from api.core.access.permissions import DISABLED, DISABLING_POLICY
-from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.policies.condition_keys import request_tag_condition_keys
 from api.core.access.policies.document import ALLOW_ALL_POLICY, Policy
 from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import (
-    modifiable_policy,
     read_compiled_policy,
     read_policy,
-    store_aws_policy,
+    require_modifiable_policy,
+    store_built_in_policy,
 )
-from api.protocols.iam.protocol.arns import api_name_of_kind, check_name, parse_policy_arn
-from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
+from api.protocols.iam.protocol.arns import api_name_of_kind, check_entity_name, parse_policy_arn
+from api.protocols.iam.protocol.permissions import permissions_gained_without_policies
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
-from api.protocols.iam.protocol.responses import member_list, tags_element
+from api.protocols.iam.protocol.responses import tags_element, xml_member_list
 from api.protocols.s3.protocol.xml import element, escape
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, TagEntity
@@ -32,7 +32,7 @@ async def put_inline_policy(kind: EntityKind, request: IamRequest) -> None:
     """Handle PutUserPolicy, PutGroupPolicy and PutRolePolicy."""
     entity, name = (
         request.entity_parameter(kind),
-        check_name("PolicyName", request.required_parameter("PolicyName"), "policy"),
+        check_entity_name("PolicyName", request.required_parameter("PolicyName"), "policy"),
     )
     policy = await request.policy_parameter("PolicyDocument")
 
@@ -57,7 +57,7 @@ async def delete_inline_policy(kind: EntityKind, request: IamRequest) -> None:
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         if (kind, name) == ("user", DISABLED):  # re-enabling a user restores all of the user's permissions
-            return await request.services.authorizer.policies_of(entity, request.call)
+            return await request.services.authorizer.read_entity_policies(entity, request.call)
         return await _permissions_granted_by_removing_policy(request, entity, name)
 
     await request.authorize(entity, granted_policies)
@@ -74,7 +74,7 @@ async def _permissions_granted_by_removing_policy(
         if error.code == "NoSuchEntity":
             return []
         raise
-    return permissions_granted_by_removing(compile_stored_policy(found.document, "identity"))
+    return permissions_gained_without_policies(compile_stored_policy(found.document, "identity"))
 
 
 async def get_inline_policy(kind: EntityKind, request: IamRequest) -> str:
@@ -91,7 +91,7 @@ async def list_inline_policies(kind: EntityKind, request: IamRequest) -> str:
     entity = request.entity_parameter(kind)
     await request.authorize(entity)
     names, end = request.paginate((await request.read(GetEntity(entity))).inline, str)
-    return member_list("PolicyNames", list(map(escape, names))) + end
+    return xml_member_list("PolicyNames", list(map(escape, names))) + end
 
 
 # ---- managed policies
@@ -108,7 +108,7 @@ async def attach_policy(kind: EntityKind, request: IamRequest) -> None:
         return [await read_compiled_policy(request, policy)]
 
     await request.authorize(entity, granted_policies)
-    await store_aws_policy(request, policy)
+    await store_built_in_policy(request, policy)
     await request.commit(AttachPolicy(entity, policy))
 
 
@@ -132,13 +132,13 @@ async def list_attached_policies(kind: EntityKind, request: IamRequest) -> str:
     await request.authorize(entity)
     found = [policy for policy in (await request.read(GetEntity(entity))).attached if policy.path.startswith(path)]
     policies, end = request.paginate(found, lambda policy: policy.name)
-    return member_list("AttachedPolicies", list(map(entity_xml.render_attached_policy, policies))) + end
+    return xml_member_list("AttachedPolicies", list(map(entity_xml.render_attached_policy, policies))) + end
 
 
 # ---- permissions boundaries
 
 
-async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
+async def put_permissions_boundary(kind: EntityKind, request: IamRequest) -> None:
     """Handle PutUserPermissionsBoundary and PutRolePermissionsBoundary.
 
     Replacing an existing boundary counts as granting permissions, because the new boundary may allow more.
@@ -158,11 +158,11 @@ async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
         ]
 
     await request.authorize(entity, granted_policies)
-    await store_aws_policy(request, policy)
+    await store_built_in_policy(request, policy)
     await request.commit(SetBoundary(entity, policy))
 
 
-async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
+async def delete_permissions_boundary(kind: EntityKind, request: IamRequest) -> None:
     """Handle DeleteUserPermissionsBoundary and DeleteRolePermissionsBoundary."""
     entity = request.entity_parameter(kind)
 
@@ -171,7 +171,7 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
             return []
         # The action pattern `*` does not cover cluster administration, so the entity's own policies also count as
         # granted by removing its boundary.
-        return [ALLOW_ALL_POLICY, *await request.services.authorizer.policies_of(entity, request.call)]
+        return [ALLOW_ALL_POLICY, *await request.services.authorizer.read_entity_policies(entity, request.call)]
 
     await request.authorize(entity, granted_policies)
     await request.commit(SetBoundary(entity, None))
@@ -182,16 +182,19 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
 
 async def tag_entity(kind: EntityKind, request: IamRequest) -> None:
     """Handle TagUser, TagRole, TagPolicy and TagInstanceProfile."""
-    entity, added = modifiable_policy(request) if kind == "policy" else request.entity_parameter(kind), request.tags()
-    await request.authorize(entity, facts=request_tag_keys(added))
+    entity, added = (
+        require_modifiable_policy(request) if kind == "policy" else request.entity_parameter(kind),
+        request.tags(),
+    )
+    await request.authorize(entity, facts=request_tag_condition_keys(added))
     await request.commit(TagEntity(entity, added))
 
 
 async def untag_entity(kind: EntityKind, request: IamRequest) -> None:
     """Handle UntagUser, UntagRole, UntagPolicy and UntagInstanceProfile."""
-    entity = modifiable_policy(request) if kind == "policy" else request.entity_parameter(kind)
+    entity = require_modifiable_policy(request) if kind == "policy" else request.entity_parameter(kind)
     removed = tuple(request.list_parameter("TagKeys"))
-    await request.authorize(entity, facts=request_tag_keys({}, removed))
+    await request.authorize(entity, facts=request_tag_condition_keys({}, removed))
     await request.commit(TagEntity(entity, removed=removed))
 
 
@@ -240,9 +243,11 @@ def _build_operations() -> Operations:
         )
         if kind != "group":
             found[f"Put{name}PermissionsBoundary"] = define_operation(
-                partial(put_boundary, kind), f"{name_parameter} PermissionsBoundary"
+                partial(put_permissions_boundary, kind), f"{name_parameter} PermissionsBoundary"
             )
-            found[f"Delete{name}PermissionsBoundary"] = define_operation(partial(delete_boundary, kind), name_parameter)
+            found[f"Delete{name}PermissionsBoundary"] = define_operation(
+                partial(delete_permissions_boundary, kind), name_parameter
+            )
     return found
 
 

@@ -9,9 +9,9 @@ from functools import partial
 from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.unsupported import return_empty_list
 from api.protocols.iam.entities.users import delete_entity
-from api.protocols.iam.protocol.arns import check_path, new_id
+from api.protocols.iam.protocol.arns import check_entity_path, new_entity_id
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
-from api.protocols.iam.protocol.responses import member_list
+from api.protocols.iam.protocol.responses import xml_member_list
 from api.protocols.s3.protocol.xml import group
 from cluster.errors import suppress_refused
 from metaraft.protocol.iam.commands import CreateProfile, SetProfileRole
@@ -21,9 +21,9 @@ from metaraft.protocol.iam.queries import GetEntity, ListEntities
 
 async def create_profile(request: IamRequest) -> str:
     """Handle the IAM action CreateInstanceProfile."""
-    entity, path = request.entity_parameter("profile"), check_path(request.parameters.get("Path", "/"))
-    await request.authorize_creation(entity, path)
-    profile = InstanceProfile(new_id("profile"), request.account, entity.name, path, tags=request.tags())
+    entity, path = request.entity_parameter("profile"), check_entity_path(request.parameters.get("Path", "/"))
+    await request.authorize_entity_creation(entity, path)
+    profile = InstanceProfile(new_entity_id("profile"), request.account, entity.name, path, tags=request.tags())
     await request.commit(CreateProfile(profile))
     return await _read_profile_xml(request, entity)
 
@@ -38,7 +38,9 @@ async def get_profile(request: IamRequest) -> str:
 async def _read_profile_xml(request: IamRequest, entity: Entity) -> str:
     profile = (await request.read(GetEntity(entity))).profile
     assert profile is not None, "GetEntity for an instance profile must return an instance profile"
-    return group("InstanceProfile", entity_xml.render_profile(profile, await _find_role(request, profile.role)))
+    return group(
+        "InstanceProfile", entity_xml.render_instance_profile(profile, await _find_role(request, profile.role))
+    )
 
 
 async def _find_role(request: IamRequest, name: str) -> Role | None:
@@ -57,8 +59,11 @@ async def list_profiles(request: IamRequest) -> str:
     await request.authorize_arn()
     path = request.parameters.get("PathPrefix", "/")
     found = await request.read(ListEntities("profile", request.account, path, request.marker, request.items_max))
-    items = [entity_xml.render_profile(profile, await _find_role(request, profile.role)) for profile in found.profiles]
-    return member_list("InstanceProfiles", items) + pagination_elements(found.next_after)
+    items = [
+        entity_xml.render_instance_profile(profile, await _find_role(request, profile.role))
+        for profile in found.profiles
+    ]
+    return xml_member_list("InstanceProfiles", items) + pagination_elements(found.next_after)
 
 
 async def list_profiles_for_role(request: IamRequest) -> str:
@@ -74,7 +79,10 @@ async def list_profiles_for_role(request: IamRequest) -> str:
     found = await request.read(GetEntity(entity))
     profiles, end = request.paginate(found.profiles, lambda profile: profile.name)
     return (
-        member_list("InstanceProfiles", [entity_xml.render_profile(profile, found.role) for profile in profiles]) + end
+        xml_member_list(
+            "InstanceProfiles", [entity_xml.render_instance_profile(profile, found.role) for profile in profiles]
+        )
+        + end
     )
 
 

@@ -8,15 +8,21 @@ from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import entity_xml
 from api.protocols.iam.entities.aws_policies import (
     DOCUMENTS,
-    aws_policy,
-    modifiable_policy,
-    overrides_built_in,
+    find_built_in_policy,
+    overrides_built_in_policy,
     read_policy,
+    require_modifiable_policy,
 )
-from api.protocols.iam.protocol.arns import check_name, check_path, new_id, parse_policy_arn, validation_error
-from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
+from api.protocols.iam.protocol.arns import (
+    check_entity_name,
+    check_entity_path,
+    new_entity_id,
+    parse_policy_arn,
+    validation_error,
+)
+from api.protocols.iam.protocol.permissions import permissions_gained_without_policies
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
-from api.protocols.iam.protocol.responses import member_list
+from api.protocols.iam.protocol.responses import xml_member_list
 from api.protocols.s3.protocol.xml import element, group
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import ChangePolicyVersion, CreatePolicy, CreatePolicyVersion, DeleteEntity
@@ -33,13 +39,16 @@ _KINDS = ("User", "Group", "Role")
 
 async def create_policy(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicy."""
-    name = check_name("PolicyName", request.required_parameter("PolicyName"), "policy")
-    path, document = check_path(request.parameters.get("Path", "/")), await request.policy_parameter("PolicyDocument")
+    name = check_entity_name("PolicyName", request.required_parameter("PolicyName"), "policy")
+    path, document = (
+        check_entity_path(request.parameters.get("Path", "/")),
+        await request.policy_parameter("PolicyDocument"),
+    )
     # The new policy may later be attached instead of the built-in policy of the same name.
-    given = [document] if overrides_built_in(name) else []
-    await request.authorize_creation(Entity("policy", request.account, name), path, given)
+    given = [document] if overrides_built_in_policy(name) else []
+    await request.authorize_entity_creation(Entity("policy", request.account, name), path, given)
     description, tags = request.parameters.get("Description", ""), request.tags()
-    policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
+    policy = ManagedPolicy(new_entity_id("policy"), request.account, name, path, description, tags=tags)
     await request.commit(CreatePolicy(policy, document.text))
     return group(
         "Policy", entity_xml.render_policy(await read_policy(request, Entity("policy", request.account, name)))
@@ -75,7 +84,7 @@ async def list_policies(request: IamRequest) -> str:
     if request.bool_parameter("OnlyAttached"):
         left = []
     names = left[: most - len(found)]
-    found += [policy for name in names if (policy := aws_policy(name)) is not None]
+    found += [policy for name in names if (policy := find_built_in_policy(name)) is not None]
     last = names[-1] if names else marker.removeprefix(_BUILT_IN_MARKER_PREFIX)
     return _render_filtered_policies(request, found, usage) + pagination_elements(
         _BUILT_IN_MARKER_PREFIX + last if len(names) < len(left) else None
@@ -87,12 +96,12 @@ def _render_filtered_policies(request: IamRequest, found: list[ManagedPolicy], u
         found = [policy for policy in found if policy.attachments]
     if usage == "PermissionsBoundary":
         found = [policy for policy in found if policy.boundaries]
-    return member_list("Policies", list(map(entity_xml.render_policy, found)))
+    return xml_member_list("Policies", list(map(entity_xml.render_policy, found)))
 
 
 async def delete_policy(request: IamRequest) -> None:
     """Handle the IAM action DeletePolicy."""
-    policy = modifiable_policy(request)
+    policy = require_modifiable_policy(request)
     await request.authorize(policy)
     await request.commit(DeleteEntity(policy))
 
@@ -112,14 +121,14 @@ async def list_entities_for_policy(request: IamRequest) -> str:
         if error.code != "NoSuchEntity" or policy.account != AWS_ACCOUNT or policy.name not in DOCUMENTS:
             raise
         # The policy is built in and was never attached, so all lists are empty.
-        return "".join(member_list(f"Policy{kind}s", []) for kind in _KINDS) + pagination_elements(None)
+        return "".join(xml_member_list(f"Policy{kind}s", []) for kind in _KINDS) + pagination_elements(None)
     used = {
         "User": [(one.name, one.canonical_id) for one in found.users if one.account == request.account],
         "Group": [(one.name, one.group_id) for one in found.groups if one.account == request.account],
         "Role": [(one.name, one.role_id) for one in found.roles if one.account == request.account],
     }
     listed = [
-        member_list(
+        xml_member_list(
             f"Policy{kind}s",
             [element(f"{kind}Name", name) + element(f"{kind}Id", each) for name, each in used[kind]]
             if wanted in ("", kind)
@@ -133,9 +142,9 @@ async def list_entities_for_policy(request: IamRequest) -> str:
 # ---- versions
 
 
-async def create_version(request: IamRequest) -> str:
+async def create_policy_version(request: IamRequest) -> str:
     """Handle the IAM action CreatePolicyVersion."""
-    policy, document = modifiable_policy(request), await request.policy_parameter("PolicyDocument")
+    policy, document = require_modifiable_policy(request), await request.policy_parameter("PolicyDocument")
     default = request.bool_parameter("SetAsDefault")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
@@ -154,12 +163,12 @@ async def _permissions_granted_by_new_default_version(
     previous = compile_stored_policy(
         (await request.read_for_authorization(GetPolicyDocument(policy))).document, "identity"
     )
-    return [document, *permissions_granted_by_removing(previous)]
+    return [document, *permissions_gained_without_policies(previous)]
 
 
 async def set_default_version(request: IamRequest) -> None:
     """Handle the IAM action SetDefaultPolicyVersion."""
-    policy, number = modifiable_policy(request), _parse_version_number(request)
+    policy, number = require_modifiable_policy(request), _parse_version_number(request)
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
         stored = await request.read_for_authorization(GetPolicyDocument(policy, number=number))
@@ -171,14 +180,14 @@ async def set_default_version(request: IamRequest) -> None:
     await request.commit(ChangePolicyVersion(policy, number))
 
 
-async def delete_version(request: IamRequest) -> None:
+async def delete_policy_version(request: IamRequest) -> None:
     """Handle the IAM action DeletePolicyVersion."""
-    policy, number = modifiable_policy(request), _parse_version_number(request)
+    policy, number = require_modifiable_policy(request), _parse_version_number(request)
     await request.authorize(policy)
     await request.commit(ChangePolicyVersion(policy, number, delete=True))
 
 
-async def get_version(request: IamRequest) -> str:
+async def get_policy_version(request: IamRequest) -> str:
     """Handle the IAM action GetPolicyVersion."""
     policy, number = (
         parse_policy_arn(request.required_parameter("PolicyArn"), request.account),
@@ -196,14 +205,14 @@ async def get_version(request: IamRequest) -> str:
     return group("PolicyVersion", entity_xml.render_policy_version(found, version, document))
 
 
-async def list_versions(request: IamRequest) -> str:
+async def list_policy_versions(request: IamRequest) -> str:
     """Handle the IAM action ListPolicyVersions."""
     policy = parse_policy_arn(request.required_parameter("PolicyArn"), request.account)
     await request.authorize(policy)
     found = await read_policy(request, policy)
     versions = [entity_xml.render_policy_version(found, version) for version in reversed(found.versions)]
     # No pagination: a policy has at most 5 versions.
-    return member_list("Versions", versions) + pagination_elements(None)
+    return xml_member_list("Versions", versions) + pagination_elements(None)
 
 
 def _parse_version_number(request: IamRequest) -> int:
@@ -226,9 +235,9 @@ OPERATIONS: Operations = {
     "ListEntitiesForPolicy": define_operation(
         list_entities_for_policy, f"PolicyArn EntityFilter PathPrefix PolicyUsageFilter {_PAGE_PARAMETERS}"
     ),
-    "CreatePolicyVersion": define_operation(create_version, "PolicyArn PolicyDocument SetAsDefault"),
+    "CreatePolicyVersion": define_operation(create_policy_version, "PolicyArn PolicyDocument SetAsDefault"),
     "SetDefaultPolicyVersion": define_operation(set_default_version, "PolicyArn VersionId"),
-    "DeletePolicyVersion": define_operation(delete_version, "PolicyArn VersionId"),
-    "GetPolicyVersion": define_operation(get_version, "PolicyArn VersionId"),
-    "ListPolicyVersions": define_operation(list_versions, f"PolicyArn {_PAGE_PARAMETERS}"),
+    "DeletePolicyVersion": define_operation(delete_policy_version, "PolicyArn VersionId"),
+    "GetPolicyVersion": define_operation(get_policy_version, "PolicyArn VersionId"),
+    "ListPolicyVersions": define_operation(list_policy_versions, f"PolicyArn {_PAGE_PARAMETERS}"),
 }

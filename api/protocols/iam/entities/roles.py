@@ -9,8 +9,8 @@ from api.core.access.identities import encode_stored_policy
 from api.core.access.policies.document import Policy
 from api.core.operations.permissions.accounts import Accounts
 from api.protocols.iam.entities import entity_xml
-from api.protocols.iam.entities.users import delete_entity, list_entities, requested_boundary
-from api.protocols.iam.protocol.arns import check_path, new_id
+from api.protocols.iam.entities.users import delete_entity, list_entities, requested_permissions_boundary
+from api.protocols.iam.protocol.arns import check_entity_path, new_entity_id
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.s3.protocol.xml import group
 from metaraft.protocol.iam.commands import ChangeRole, CreateRole, SetBoundary
@@ -20,10 +20,10 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity
 
 async def create_role(request: IamRequest) -> str:
     """Handle the IAM action CreateRole."""
-    entity, path = request.entity_parameter("role"), check_path(request.parameters.get("Path", "/"))
+    entity, path = request.entity_parameter("role"), check_entity_path(request.parameters.get("Path", "/"))
     policy = await request.policy_parameter("AssumeRolePolicyDocument", "trust")
     role = Role(
-        new_id("role"),
+        new_entity_id("role"),
         request.account,
         entity.name,
         policy.text,
@@ -32,8 +32,8 @@ async def create_role(request: IamRequest) -> str:
         _parse_max_session_duration(request) or SESSION_S_MIN,
         tags=request.tags(),
     )
-    await request.authorize_creation(entity, path)
-    boundary = await requested_boundary(request)
+    await request.authorize_entity_creation(entity, path)
+    boundary = await requested_permissions_boundary(request)
     await request.commit(
         CreateRole(msgspec.structs.replace(role, trust_policy=await _resolve_trust_policy_principals(request, policy)))
     )
@@ -48,7 +48,9 @@ async def _resolve_trust_policy_principals(request: IamRequest, policy: Policy) 
 
     Authorize the request first, because an error from this function reveals which principals exist.
     """
-    bound = await Accounts(request.services.meta, request.services.keyring.root).bind_policy(policy, request.call)
+    bound = await Accounts(request.services.meta, request.services.keyring.root).bind_policy_to_principal_ids(
+        policy, request.call
+    )
     return encode_stored_policy(bound.text, bound.incarnations)
 
 
@@ -88,7 +90,7 @@ async def update_trust_policy(request: IamRequest) -> None:
     entity, policy = request.entity_parameter("role"), await request.policy_parameter("PolicyDocument", "trust")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        return await request.services.authorizer.policies_of(entity, request.call)
+        return await request.services.authorizer.read_entity_policies(entity, request.call)
 
     await request.authorize(entity, granted_policies)
     await request.commit(

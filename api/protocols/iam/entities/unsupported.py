@@ -14,24 +14,24 @@ from api.protocols.iam.protocol.request import (
     define_operation,
     pagination_elements,
 )
-from api.protocols.iam.protocol.responses import member_list
+from api.protocols.iam.protocol.responses import xml_member_list
 from cluster.errors import Refused
 from metaraft.protocol.iam.queries import GetEntity
 
 
 async def return_empty_list(element: str, request: IamRequest) -> str:
     """Authorize the request and return an empty list in the XML element `element`."""
-    await _authorize(request)
-    return member_list(element, []) + pagination_elements(None)
+    await _authorize_and_check_user_exists(request)
+    return xml_member_list(element, []) + pagination_elements(None)
 
 
 async def raise_no_such_entity(entity_type: str, request: IamRequest) -> None:
     """Authorize the request, then raise Refused (NoSuchEntity), because no entity of the requested type can exist."""
-    await _authorize(request)
+    await _authorize_and_check_user_exists(request)
     raise Refused("NoSuchEntity", f"there is no such {entity_type}: Trilith does not support this IAM feature")
 
 
-async def _authorize(request: IamRequest) -> None:
+async def _authorize_and_check_user_exists(request: IamRequest) -> None:
     """Check that the caller may perform the action, and that the user in `UserName` exists if that parameter is set.
 
     Raises Refused (AccessDenied, NoSuchEntity).

@@ -6,19 +6,19 @@ from functools import partial
 from api.core.access.external import is_external_iam_name
 from api.core.access.policies.document import Policy
 from api.protocols.iam.entities import entity_xml
-from api.protocols.iam.entities.aws_policies import store_aws_policy
+from api.protocols.iam.entities.aws_policies import store_built_in_policy
 from api.protocols.iam.protocol.arns import (
     build_arn,
-    check_name,
-    check_path,
-    new_id,
+    check_entity_name,
+    check_entity_path,
+    new_entity_id,
     parse_policy_arn,
     validation_error,
 )
 from api.protocols.iam.protocol.authorization import Resource
-from api.protocols.iam.protocol.permissions import permissions_granted_by_removing
+from api.protocols.iam.protocol.permissions import permissions_gained_without_policies
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation, pagination_elements
-from api.protocols.iam.protocol.responses import member_list
+from api.protocols.iam.protocol.responses import xml_member_list
 from api.protocols.s3.protocol.xml import element, group
 from metaraft.protocol.iam.commands import (
     CreateGroup,
@@ -37,17 +37,19 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, 
 
 async def create_user(request: IamRequest) -> str:
     """Handle the IAM action CreateUser."""
-    entity, path = request.entity_parameter("user"), check_path(request.parameters.get("Path", "/"))
-    await request.authorize_creation(entity, path)
-    boundary = await requested_boundary(request)
-    user = User(entity.name, new_id("user"), entity.name, "", account=request.account, path=path, tags=request.tags())
+    entity, path = request.entity_parameter("user"), check_entity_path(request.parameters.get("Path", "/"))
+    await request.authorize_entity_creation(entity, path)
+    boundary = await requested_permissions_boundary(request)
+    user = User(
+        entity.name, new_entity_id("user"), entity.name, "", account=request.account, path=path, tags=request.tags()
+    )
     await request.commit(CreateUser(user))
     if boundary is not None:
         await request.commit(SetBoundary(entity, boundary))
     return group("User", await _read_user_xml(request, entity))
 
 
-async def requested_boundary(request: IamRequest) -> Entity | None:
+async def requested_permissions_boundary(request: IamRequest) -> Entity | None:
     """Return the permissions boundary requested for a new user or role, or None.
 
     A second command sets the boundary after the entity is created. This is safe because a new user or role has no
@@ -56,7 +58,7 @@ async def requested_boundary(request: IamRequest) -> Entity | None:
     if "PermissionsBoundary" not in request.parameters:
         return None
     policy = parse_policy_arn(request.parameters["PermissionsBoundary"], request.account)
-    await store_aws_policy(request, policy)
+    await store_built_in_policy(request, policy)
     await request.read(GetEntity(policy))
     return policy
 
@@ -91,7 +93,7 @@ async def list_entities(kind: EntityKind, request: IamRequest) -> str:
         *map(entity_xml.render_group, found.groups),
         *map(entity_xml.render_role, found.roles),
     ]
-    return member_list(f"{kind.capitalize()}s", items) + pagination_elements(found.next_after)
+    return xml_member_list(f"{kind.capitalize()}s", items) + pagination_elements(found.next_after)
 
 
 async def rename_entity(kind: EntityKind, request: IamRequest) -> None:
@@ -99,14 +101,14 @@ async def rename_entity(kind: EntityKind, request: IamRequest) -> None:
     entity, field = request.entity_parameter(kind), f"New{kind.capitalize()}Name"
     name, path = request.parameters.get(field), request.parameters.get("NewPath")
     if name is not None:
-        check_name(field, name, kind)
+        check_entity_name(field, name, kind)
         if is_external_iam_name(name) or is_external_iam_name(entity.name):
             raise validation_error(
                 "names of this form are reserved for LDAP and OpenID Connect users and groups, "
                 "and cannot be used in a rename"
             )
     if path is not None:
-        check_path(path)
+        check_entity_path(path)
 
     async def renamed_resource() -> Resource:
         current = await request.read_resource(entity)
@@ -145,9 +147,9 @@ async def delete_user_with_keys(request: IamRequest) -> None:
 
 async def create_group(request: IamRequest) -> str:
     """Handle the IAM action CreateGroup."""
-    entity, path = request.entity_parameter("group"), check_path(request.parameters.get("Path", "/"))
+    entity, path = request.entity_parameter("group"), check_entity_path(request.parameters.get("Path", "/"))
     await request.authorize_arn(build_arn("group", request.account, path, entity.name))
-    await request.commit(CreateGroup(Group(new_id("group"), request.account, entity.name, path)))
+    await request.commit(CreateGroup(Group(new_entity_id("group"), request.account, entity.name, path)))
     return group("Group", await _read_group_xml(request, entity))
 
 
@@ -162,17 +164,17 @@ async def get_group(request: IamRequest) -> str:
     entity = request.entity_parameter("group")
     await request.authorize(entity)
     found = await request.read(ListEntityMembers(entity, after=request.marker, limit=request.items_max))
-    users = member_list("Users", [entity_xml.render_user(user) for user in found.users])
+    users = xml_member_list("Users", [entity_xml.render_user(user) for user in found.users])
     return group("Group", await _read_group_xml(request, entity)) + users + pagination_elements(found.next_after)
 
 
-async def set_membership(request: IamRequest, *, member: bool) -> None:
+async def set_group_membership(request: IamRequest, *, member: bool) -> None:
     """Handle the IAM actions AddUserToGroup and RemoveUserFromGroup."""
     entity, user = request.entity_parameter("group"), request.entity_parameter("user")
 
     async def granted_policies(_found: EntityFound) -> Sequence[Policy]:
-        policies = await request.services.authorizer.policies_of(entity, request.call)
-        return policies if member else permissions_granted_by_removing(*policies)
+        policies = await request.services.authorizer.read_entity_policies(entity, request.call)
+        return policies if member else permissions_gained_without_policies(*policies)
 
     await request.authorize(entity, granted_policies)
     await request.commit(SetMembership(request.account, entity.name, user.name, member))
@@ -184,7 +186,7 @@ async def list_groups_for_user(request: IamRequest) -> str:
     await request.authorize(entity)
     found = await request.read(GetEntity(entity))
     groups, end = request.paginate(found.groups, lambda group: group.name)
-    return member_list("Groups", [entity_xml.render_group(group) for group in groups]) + end
+    return xml_member_list("Groups", [entity_xml.render_group(group) for group in groups]) + end
 
 
 _PAGE_PARAMETERS = "Marker MaxItems"
@@ -200,7 +202,7 @@ OPERATIONS: Operations = {
     "ListGroups": define_operation(partial(list_entities, "group"), f"PathPrefix {_PAGE_PARAMETERS}"),
     "UpdateGroup": define_operation(partial(rename_entity, "group"), "GroupName NewGroupName NewPath"),
     "DeleteGroup": define_operation(partial(delete_entity, "group"), "GroupName"),
-    "AddUserToGroup": define_operation(partial(set_membership, member=True), "GroupName UserName"),
-    "RemoveUserFromGroup": define_operation(partial(set_membership, member=False), "GroupName UserName"),
+    "AddUserToGroup": define_operation(partial(set_group_membership, member=True), "GroupName UserName"),
+    "RemoveUserFromGroup": define_operation(partial(set_group_membership, member=False), "GroupName UserName"),
     "ListGroupsForUser": define_operation(list_groups_for_user, f"UserName {_PAGE_PARAMETERS}"),
 }

@@ -42,7 +42,7 @@ class PermissionCollector:
         Deny.
         """
         for name in names:
-            self.record_dependency_on("policy", name)
+            self.record_entity_dependency("policy", name)
             if (document := await read_policy_document(self.meta, self.account, name, self.deadline)) is not None:
                 self.policies.append(
                     AttachedPolicy(f"policy {name} of {source}", compile_stored_policy(document, "identity"))
@@ -50,10 +50,10 @@ class PermissionCollector:
             elif required:
                 raise Refused("AccessDenied", f"{source} refers to the policy {name}, which does not exist")
 
-    async def add_entity(self, kind: EntityKind, name: str) -> None:
+    async def add_user_or_group_policies(self, kind: EntityKind, name: str) -> None:
         """Add the policies, boundary, rate limits and groups of a user or group. Does nothing if the entity does not
         exist."""
-        entity, found = self.record_dependency_on(kind, name), None
+        entity, found = self.record_entity_dependency(kind, name), None
         with suppress_refused("NoSuchEntity"):
             found = await self.meta.read(GetEntity(entity), deadline=self.deadline)
         if found is None:
@@ -67,7 +67,7 @@ class PermissionCollector:
         if found.boundary is not None:
             self.boundary = await self._read_policy(Entity("policy", found.boundary.account, found.boundary.name))
         for group in found.groups:
-            await self.add_entity("group", group.name)
+            await self.add_user_or_group_policies("group", group.name)
 
     async def list_entity_names(self, kind: EntityKind) -> set[str]:
         """Return the names of all groups or all policies in the account."""
@@ -80,7 +80,7 @@ class PermissionCollector:
             after = page.next_after
         return names
 
-    def record_dependency_on(self, kind: EntityKind, name: str) -> Entity:
+    def record_entity_dependency(self, kind: EntityKind, name: str) -> Entity:
         """Record that creating or changing an IAM entity invalidates the external user's collected permissions, and
         return the entity."""
         self.subjects.add(entity_subject(entity := Entity(kind, self.account, name)))

@@ -4,7 +4,13 @@ from collections.abc import Iterable
 
 import msgspec
 
-from api.core.access.external import WebUser, decode_user, encode_user, iam_name_for_external, web_user_from_claims
+from api.core.access.external import (
+    WebUser,
+    decode_external_user,
+    encode_external_user,
+    iam_name_for_external_identity,
+    web_user_from_claims,
+)
 from api.core.access.policies.condition_keys import Claim
 from api.protocols.iam.entities.aws_policies import MINIO_POLICIES
 from api.protocols.iam.external.permissions import PermissionCollector
@@ -30,20 +36,24 @@ async def sign_in(permissions: PermissionCollector, config: OidcConfig, claims: 
     Raises Refused (AccessDenied) if the sign-in is refused, and Unavailable.
     """
     try:
-        user = await _build_user(permissions, config, claims)
+        user = await _build_user_from_claims(permissions, config, claims)
     except Refused as error:
         if error.code == "AccessDenied" and config.policy_claim:
-            await _update_access_keys(permissions, msgspec.structs.replace(web_user_from_claims(claims, ()), claims=()))
+            await _copy_claims_to_access_keys(
+                permissions, msgspec.structs.replace(web_user_from_claims(claims, ()), claims=())
+            )
         raise
-    await _update_access_keys(permissions, user)
+    await _copy_claims_to_access_keys(permissions, user)
     return user
 
 
-async def _build_user(permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]) -> WebUser:
+async def _build_user_from_claims(
+    permissions: PermissionCollector, config: OidcConfig, claims: tuple[Claim, ...]
+) -> WebUser:
     user = web_user_from_claims(
         claims, await _policies_listed_in_claim(permissions, config.policy_claim, claims) if config.policy_claim else ()
     )
-    await add_permissions(permissions, user, [config])
+    await add_oidc_user_permissions(permissions, user, [config])
     if len(msgspec.json.encode(user.claims)) > _UNTRIMMED_CLAIMS_BYTES_MAX:
         used = {
             key.replace("aws:groups", "jwt:groups") for one in permissions.policies for key in one.policy.condition_keys
@@ -59,28 +69,31 @@ async def _build_user(permissions: PermissionCollector, config: OidcConfig, clai
     return user
 
 
-async def _update_access_keys(permissions: PermissionCollector, user: WebUser) -> None:
+async def _copy_claims_to_access_keys(permissions: PermissionCollector, user: WebUser) -> None:
     def comparable_fields(one: WebUser) -> object:
         return one.policies, {claim for claim in one.claims if claim[0] != "jti"}
 
     meta, query = (
         permissions.meta,
-        ListAccessKeys(permissions.record_dependency_on("user", iam_name_for_external(user))),
+        ListAccessKeys(permissions.record_entity_dependency("user", iam_name_for_external_identity(user))),
     )
     with suppress_refused("NoSuchEntity"):
         for key in (await meta.read(query, deadline=permissions.deadline)).keys:
             if (
                 key.external
-                and isinstance(old := decode_user(key.external), WebUser)
+                and isinstance(old := decode_external_user(key.external), WebUser)
                 and comparable_fields(old) != comparable_fields(user)
             ):
                 with suppress_refused("NoSuchAccessKey"):
                     await meta.commit(
-                        ChangeAccessKey(key.access_key, external=encode_user(user)), deadline=permissions.deadline
+                        ChangeAccessKey(key.access_key, external=encode_external_user(user)),
+                        deadline=permissions.deadline,
                     )
 
 
-async def add_permissions(permissions: PermissionCollector, user: WebUser, issuers: Iterable[OidcConfig]) -> None:
+async def add_oidc_user_permissions(
+    permissions: PermissionCollector, user: WebUser, issuers: Iterable[OidcConfig]
+) -> None:
     """Add the policies and the `jwt:` condition keys of an OpenID Connect user to the collector.
 
     Raises Refused: InvalidCredentials if the user's issuer is not configured, and AccessDenied if a configured policy
@@ -96,7 +109,7 @@ async def add_permissions(permissions: PermissionCollector, user: WebUser, issue
                 "AccessDenied", f"the last sign-in of {user.name} was refused, so this access key has no permissions"
             )
         await permissions.add_named_policies(user.policies, f"the claim {config.policy_claim}", required=False)
-    await permissions.add_entity("user", iam_name_for_external(user))
+    await permissions.add_user_or_group_policies("user", iam_name_for_external_identity(user))
     permissions.facts |= {f"jwt:{name}": value for name, value in user.claims}
     permissions.unknown |= {f"jwt:{name}" for name in user.dropped}
 

@@ -63,18 +63,18 @@ class Directory:
         match."""
         return self._try_each_server(partial(self._find_user, login))
 
-    def find_by_dn(self, dn: str) -> DirectoryEntry | None:
+    def find_user_by_dn(self, dn: str) -> DirectoryEntry | None:
         """Return the user with this DN, or None if no such user can sign in."""
         _, values = self._try_each_server(partial(self._read_entry, dn, self._ldap.user_bases))
         for value in values:
             with suppress(Refused):
-                if (person := self.find(self._ldap.extract_login(value))) and normalize_dn(person.dn) == normalize_dn(
-                    dn
-                ):
+                if (person := self.find(self._ldap.extract_login_name(value))) and normalize_dn(
+                    person.dn
+                ) == normalize_dn(dn):
                     return person
         return None
 
-    def group_dn(self, dn: str) -> str:
+    def canonical_group_dn(self, dn: str) -> str:
         """Return the directory's spelling of a group's DN, or an empty string if the group is not below the search
         bases."""
         return self._try_each_server(partial(self._read_entry, dn, self._ldap.group_bases or (dn,)))[0]
@@ -88,7 +88,7 @@ class Directory:
             return None
         return self._try_each_server(partial(self._authenticate, login, password))
 
-    def check_server(self, url: str) -> None:
+    def check_bind_and_search(self, url: str) -> None:
         """Check that `bind_dn` can sign in at the server `url`, and can search there for users and for groups."""
         with self._connect_for_search(url) as connection:
             # A wrong search base would only give empty results, not an error.
@@ -97,7 +97,9 @@ class Directory:
                     raise directory_unavailable_error(
                         f"the LDAP server {url} has no entry {base}, or ldap.bind_dn is not allowed to read it"
                     )
-            _search(connection, self._ldap.user_bases, fill_filter(self._ldap.user_filter, "-"), _NO_ATTRIBUTES)
+            _search_subtrees(
+                connection, self._ldap.user_bases, fill_filter_template(self._ldap.user_filter, "-"), _NO_ATTRIBUTES
+            )
             self._search_groups(connection, "-", "cn=-")
 
     def _try_each_server[T](self, call: Callable[[str], T]) -> T:
@@ -117,8 +119,12 @@ class Directory:
             return None
         ldap = self._ldap
         with self._connect_for_search(url) as connection:
-            found = _search(
-                connection, ldap.user_bases, fill_filter(ldap.user_filter, login), ldap.name_attribute, "memberOf"
+            found = _search_subtrees(
+                connection,
+                ldap.user_bases,
+                fill_filter_template(ldap.user_filter, login),
+                ldap.name_attribute,
+                "memberOf",
             )
             if not found:
                 return None
@@ -129,24 +135,26 @@ class Directory:
                 raise Refused(
                     "AccessDenied", f"ldap.bind_dn cannot read the attribute {ldap.name_attribute} of this user"
                 )
-            name = self._choose_unique_name(connection, login, dn, names)
+            name = self._choose_unique_user_name(connection, login, dn, names)
             groups = (
                 self._search_groups(connection, name, dn) if ldap.group_filter else _attribute_values(entry, "memberOf")
             )
         return DirectoryEntry(login, name, dn, tuple(groups), ldap.policies_of([dn, *groups]))
 
-    def _choose_unique_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
+    def _choose_unique_user_name(self, connection: Any, login: str, dn: str, values: list[str]) -> str:
         """Return a name for this user that no other user can get, preferring the name that the user typed.
 
         The name must be unique because policies use it to grant access to per-user folders.
         """
         ldap = self._ldap
-        for value in sorted(values, key=lambda one: ldap.extract_login(one).casefold() != login.strip().casefold()):
-            name = ldap.extract_login(value) if self._like_minio else value
-            same = "".join(fill_filter(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
-            same += fill_filter(ldap.user_filter, name)
+        for value in sorted(
+            values, key=lambda one: ldap.extract_login_name(one).casefold() != login.strip().casefold()
+        ):
+            name = ldap.extract_login_name(value) if self._like_minio else value
+            same = "".join(fill_filter_template(f"({ldap.name_attribute}=%s)", one) for one in (value, name))
+            same += fill_filter_template(ldap.user_filter, name)
             is_typed = name.lower() == login.strip().lower()  # the search for the login name matched only this user
-            if is_typed or _search(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
+            if is_typed or _search_subtrees(connection, ldap.user_bases, f"(|{same})", _NO_ATTRIBUTES).keys() <= {dn}:
                 return name
         raise Refused("AccessDenied", f"another user in the LDAP directory has the same value of {ldap.name_attribute}")
 
@@ -166,12 +174,16 @@ class Directory:
 
     def _search_groups(self, connection: Any, name: str, dn: str) -> list[str]:
         ldap = self._ldap
-        return sorted(_search(connection, ldap.group_bases, fill_filter(ldap.group_filter, name, dn), _NO_ATTRIBUTES))
+        return sorted(
+            _search_subtrees(
+                connection, ldap.group_bases, fill_filter_template(ldap.group_filter, name, dn), _NO_ATTRIBUTES
+            )
+        )
 
     def _authenticate(self, login: str, password: str, url: str) -> DirectoryEntry | None:
         if (person := self._find_user(login, url)) is None:
             return None
-        with self._connect_as(url, person.dn, password) as connection:
+        with self._connect_and_bind(url, person.dn, password) as connection:
             return None if connection is None else person
 
     @contextmanager
@@ -186,13 +198,13 @@ class Directory:
             ) from None
         if ldap.bind_dn and not password:
             raise directory_unavailable_error("the ldap.bind_password_file of this host is empty")
-        with self._connect_as(url, ldap.bind_dn, password) as connection:
+        with self._connect_and_bind(url, ldap.bind_dn, password) as connection:
             if connection is None:
                 raise directory_unavailable_error(f"the LDAP server {url} refuses ldap.bind_dn or its password")
             yield connection
 
     @contextmanager
-    def _connect_as(self, url: str, dn: str, password: str) -> Iterator[Any]:
+    def _connect_and_bind(self, url: str, dn: str, password: str) -> Iterator[Any]:
         """Yield a connection that is bound as `dn`, or None if the server refuses the password."""
         try:
             import bonsai
@@ -231,7 +243,7 @@ class Directory:
             raise directory_unavailable_error(f"the LDAP server {url} failed: {error}") from None
 
 
-def fill_filter(template: str, name: str, dn: str = "") -> str:
+def fill_filter_template(template: str, name: str, dn: str = "") -> str:
     """Fill in an LDAP filter template with a name for `%s` and a DN for `%d`. Both values are escaped (RFC 4515, 3)."""
 
     def escape_value(found: re.Match[str]) -> str:
@@ -261,7 +273,7 @@ def _wait_for_result(connection: Any, message_id: int, _timeout_s: float | None 
     return found
 
 
-def _search(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
+def _search_subtrees(connection: Any, bases: Iterable[str], condition: str, *attributes: str) -> dict[str, Any]:
     """Search the subtree of each LDAP search base, and return the matching entries keyed by DN."""
     searches = (connection.search(base, _SUBTREE, condition, [*attributes]) for base in bases)
     return {str(entry.dn): entry for entries in searches for entry in entries}

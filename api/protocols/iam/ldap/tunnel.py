@@ -33,7 +33,7 @@ def open_tunnel(url: str, context: ssl.SSLContext | None, timeout_s: float) -> I
             _start_tls(plain)
         remote = context.wrap_socket(plain, server_hostname=parts.hostname) if context else plain.dup()
     with remote, socket.create_server(("127.0.0.1", 0)) as listener:
-        relay = threading.Thread(target=_relay, args=(listener, remote, timeout_s), daemon=True)
+        relay = threading.Thread(target=_relay_connection, args=(listener, remote, timeout_s), daemon=True)
         relay.start()
         try:
             yield f"ldap://127.0.0.1:{listener.getsockname()[1]}"
@@ -58,7 +58,7 @@ def _start_tls(plain: socket.socket) -> None:
             raise OSError("the server does not offer StartTLS")
 
 
-def _relay(listener: socket.socket, remote: socket.socket, timeout_s: float) -> None:
+def _relay_connection(listener: socket.socket, remote: socket.socket, timeout_s: float) -> None:
     with suppress(OSError), listener.accept()[0] as local:
         local.settimeout(timeout_s)
         remote.setblocking(False)  # a TLS session ticket would block recv; requests are too small to block send

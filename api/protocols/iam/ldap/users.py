@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.core.access.external import LdapUser, iam_name_for_external
+from api.core.access.external import LdapUser, iam_name_for_external_identity
 from api.core.access.keyring import CACHE_MAX
 from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.ldap.directory import SERVER_TIMEOUT_S, Directory, DirectoryEntry, directory_unavailable_error
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
-from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, issue_credentials
+from api.protocols.iam.sts.credentials import DURATION_S_MIN, USER_SESSION_S_MAX, issue_temporary_credentials
 from api.protocols.iam.sts.without_role import max_session_duration_s, session_policies_without_role
 from api.runtime.http.messages import RequestLogFields
 from cluster.config import Config
@@ -51,7 +51,7 @@ _log = get_logger("access")
 
 
 @dataclass(slots=True)
-class _CachedLookup:
+class _CachedUserLookup:
     """The cached result of looking up a user in the directory.
 
     `has_answered` is false until a lookup succeeds. After that, `person` is None if the user is not in the directory.
@@ -73,7 +73,7 @@ class LdapUsers:
         self._meta = meta
         self._account = account
         self._like_minio = config.s3.like_minio
-        self._lookups: dict[tuple[str, str], _CachedLookup] = {}
+        self._lookups: dict[tuple[str, str], _CachedUserLookup] = {}
         self._sign_ins, self._look_ups = (
             trio.CapacityLimiter(CONCURRENT_CALLS_MAX),
             trio.CapacityLimiter(CONCURRENT_CALLS_MAX),
@@ -84,7 +84,7 @@ class LdapUsers:
         parameters = "LDAPUsername LDAPPassword DurationSeconds Policy PolicyArns"
         return {ACTION: define_operation(self._assume_with_ldap_identity, parameters, "sts", public=True)}
 
-    async def call_directory[T](self, function: Callable[[Directory], T]) -> T:
+    async def call_directory_in_thread[T](self, function: Callable[[Directory], T]) -> T:
         """Call a blocking function with the directory in a thread, and return its result.
 
         Raises Refused: AccessDenied if LDAP is not configured, and LevelTooLow. Raises Unavailable if the directory
@@ -108,9 +108,9 @@ class LdapUsers:
         """Check a user's password, and return the user for a new session.
 
         Raises Refused (AccessDenied) if the name or password is wrong or the user has no policy, and the errors of
-        `call_directory`.
+        `call_directory_in_thread`.
         """
-        person = await self.call_directory(lambda directory: directory.authenticate(login, password))
+        person = await self.call_directory_in_thread(lambda directory: directory.authenticate(login, password))
         if person is None:  # the login name is not logged, because people mistakenly type passwords as names
             raise Refused("AccessDenied", "the password is wrong, or the LDAP directory has no such user")
         notes.user = f"ldap:{person.name}"
@@ -123,11 +123,11 @@ class LdapUsers:
         """
         permissions = PermissionCollector(self._meta, self._account, trio.current_time() + SERVER_TIMEOUT_S)
         user = await _build_user_with_groups(permissions, person)
-        await _add_policies(permissions, user)
+        await _add_user_and_group_policies(permissions, user)
         if not permissions.policies:
             groups = "; ".join(person.groups)[:1000] or "none"
             raise Refused("AccessDenied", f"there is no policy for {person.dn} or its groups ({groups})")
-        self._cache_lookup(user, _CachedLookup(time.time(), has_answered=True, person=person))
+        self._cache_user_lookup(user, _CachedUserLookup(time.time(), has_answered=True, person=person))
         return user
 
     async def add_permissions(self, permissions: PermissionCollector, user: LdapUser, issued_s: int) -> None:
@@ -137,7 +137,11 @@ class LdapUsers:
         has left the directory, and AccessDenied if a configured policy is missing. Raises Unavailable if the user's
         groups cannot be determined.
         """
-        lookup = await self._current_lookup(user, issued_s) if self.is_configured else _CachedLookup(has_answered=True)
+        lookup = (
+            await self._get_or_refresh_user_lookup(user, issued_s)
+            if self.is_configured
+            else _CachedUserLookup(has_answered=True)
+        )
         permissions.facts |= {"ldap:username": user.name, "ldap:user": user.dn}
         if (person := lookup.person) is not None:
             permissions.facts["ldap:groups"] = tuple(map(_lowercase_attribute_names, person.groups))
@@ -148,7 +152,7 @@ class LdapUsers:
             permissions.unknown.add("ldap:groups")
         else:
             raise directory_unavailable_error(_UNAVAILABLE_MESSAGE)
-        await _add_policies(permissions, user)
+        await _add_user_and_group_policies(permissions, user)
 
     async def _assume_with_ldap_identity(self, request: IamRequest) -> str:
         most = max_session_duration_s(like_minio=self._like_minio)
@@ -161,30 +165,30 @@ class LdapUsers:
         )
         request.call.extend_deadline(began)
         policies = await session_policies_without_role(request, self._account, like_minio=self._like_minio)
-        return await issue_credentials(request, duration_s, name=user.name, policies=policies, ldap=user)
+        return await issue_temporary_credentials(request, duration_s, name=user.name, policies=policies, ldap=user)
 
-    def _cache_lookup(self, user: LdapUser, lookup: _CachedLookup) -> None:
+    def _cache_user_lookup(self, user: LdapUser, lookup: _CachedUserLookup) -> None:
         self._lookups.pop((user.login, user.dn), None)
         if len(self._lookups) >= CACHE_MAX:
             del self._lookups[next(iter(self._lookups))]
         self._lookups[user.login, user.dn] = lookup
 
-    async def _current_lookup(self, user: LdapUser, issued_s: int) -> _CachedLookup:
+    async def _get_or_refresh_user_lookup(self, user: LdapUser, issued_s: int) -> _CachedUserLookup:
         lookup = self._lookups.get((user.login, user.dn))
         # Discard the cached directory lookup if the user has signed in at another API process after that lookup.
         if lookup is None or 0 < lookup.looked_up_s < issued_s - 1:
-            lookup = _CachedLookup()
-        self._cache_lookup(user, lookup)
+            lookup = _CachedUserLookup()
+        self._cache_user_lookup(user, lookup)
         with trio.move_on_after(_LOOKUP_TIMEOUT_S):
             async with lookup.lock:
                 age_s = time.time() - lookup.looked_up_s  # negative after the clock was set back
                 if not 0 <= age_s < (RECHECK_S if lookup.has_answered else _RETRY_S):
                     await trio.to_thread.run_sync(
-                        self._refresh_lookup, user, lookup, abandon_on_cancel=True, limiter=self._look_ups
+                        self._refresh_user_lookup, user, lookup, abandon_on_cancel=True, limiter=self._look_ups
                     )
         return lookup
 
-    def _refresh_lookup(self, user: LdapUser, lookup: _CachedLookup) -> None:
+    def _refresh_user_lookup(self, user: LdapUser, lookup: _CachedUserLookup) -> None:
         lookup.looked_up_s = time.time()  # set in the thread, so that a lookup that never started is retried
         person = None
         try:
@@ -198,18 +202,18 @@ class LdapUsers:
 
 
 async def _build_user_with_groups(permissions: PermissionCollector, person: DirectoryEntry) -> LdapUser:
-    names = [*map(iam_name_for_external, person.groups)]
+    names = [*map(iam_name_for_external_identity, person.groups)]
     for name in names[:_WATCHED_GROUPS_MAX]:
-        permissions.record_dependency_on("group", name)
+        permissions.record_entity_dependency("group", name)
     stand_ins = tuple(sorted((await permissions.list_entity_names("group")).intersection(names)))
     return LdapUser(person.login, person.dn, person.name, person.policies, stand_ins)
 
 
-async def _add_policies(permissions: PermissionCollector, user: LdapUser) -> None:
+async def _add_user_and_group_policies(permissions: PermissionCollector, user: LdapUser) -> None:
     await permissions.add_named_policies(user.policies, "ldap.policies")
-    await permissions.add_entity("user", iam_name_for_external(user))
+    await permissions.add_user_or_group_policies("user", iam_name_for_external_identity(user))
     for name in user.stand_ins:
-        await permissions.add_entity("group", name)
+        await permissions.add_user_or_group_policies("group", name)
 
 
 def _lowercase_attribute_names(dn: str) -> str:

@@ -31,7 +31,7 @@ def api_name_of_kind(kind: EntityKind) -> str:
     return "InstanceProfile" if kind == "profile" else kind.capitalize()
 
 
-def check_name(field: str, name: str, kind: EntityKind) -> str:
+def check_entity_name(field: str, name: str, kind: EntityKind) -> str:
     """Check that a name is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     most = NAME_CHARACTERS_MAX[kind]
     if len(name) > most or not _NAME.fullmatch(name):
@@ -41,7 +41,7 @@ def check_name(field: str, name: str, kind: EntityKind) -> str:
     return name
 
 
-def check_path(path: str) -> str:
+def check_entity_path(path: str) -> str:
     """Check that a path is valid in IAM, and return it. Raises Refused (ValidationError) otherwise."""
     if len(path) > PATH_CHARACTERS_MAX or not _PATH.fullmatch(path):
         raise validation_error(
@@ -55,7 +55,7 @@ def validation_error(message: str) -> Refused:
     return Refused("ValidationError", message)
 
 
-def new_id(kind: EntityKind) -> str:
+def new_entity_id(kind: EntityKind) -> str:
     """Return a random unique id whose prefix shows the kind of entity, such as `AIDA` for a user."""
     return _PREFIXES[kind] + "".join(secrets.choice(_ID_ALPHABET) for _ in range(17))
 
@@ -67,7 +67,7 @@ def build_arn(kind: EntityKind, account: str, path: str, name: str) -> str:
     return f"arn:aws:iam::{number}:{resource}{path}{name}"
 
 
-def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str:
+def entity_arn(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str:
     """Return the ARN of an entity."""
     match entity:
         case User():

@@ -74,8 +74,8 @@ class IamAuthorizer:
                 principal = await self.current_principal(call)
                 caller = add_own_key_permissions(principal, facts) if self.like_minio else principal.caller
                 resource = await find()
-                if call.authorization.is_unchanged(self._meta, revision):
-                    _check_allowed(caller, action, resource, facts, call)
+                if call.authorization.are_rules_unchanged_since(self._meta, revision):
+                    _check_action_allowed(caller, action, resource, facts, call)
                     return revision
 
         revision = await decide_again(call)
@@ -107,7 +107,7 @@ class IamAuthorizer:
                 subjects.update(access_key_subject(key.access_key) for key in found.keys)
         return found
 
-    async def policies_of(self, entity: Entity, call: Call) -> list[Policy]:
+    async def read_entity_policies(self, entity: Entity, call: Call) -> list[Policy]:
         """Return all policies that apply to a user, group or role. The permissions boundary is ignored."""
 
         async def read_document(of: Entity, inline: str = "") -> Policy:
@@ -120,7 +120,7 @@ class IamAuthorizer:
         policies = [await read_document(Entity("policy", policy.account, policy.name)) for policy in found.attached]
         policies += [await read_document(entity, name) for name in found.inline]
         for group in found.groups:
-            policies += await self.policies_of(Entity("group", group.account, group.name), call)
+            policies += await self.read_entity_policies(Entity("group", group.account, group.name), call)
         return policies
 
 
@@ -138,7 +138,7 @@ def _entity_read_by_query(query: object) -> Subject:
             return EVERY_SUBJECT
 
 
-def _check_allowed(caller: Caller, action: str, resource: Resource, facts: ConditionValues, call: Call) -> None:
+def _check_action_allowed(caller: Caller, action: str, resource: Resource, facts: ConditionValues, call: Call) -> None:
     facts = {**facts, **resource.facts}
     decision = decide(caller, action, resource.arn, facts)
     call.notes.record_decision(action, resource.arn, decision, allowed=decision.allowed)

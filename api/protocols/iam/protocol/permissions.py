@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
-from api.core.access.policies.actions import ACTIONS, CLUSTER_ACTIONS, cluster_actions_in
+from api.core.access.policies.actions import ACTIONS, CLUSTER_ACTIONS, cluster_actions_in_patterns
 from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
 from api.core.access.policies.decision import Caller
 from api.core.access.policies.document import ALLOW_ALL_POLICY, Policy, parse
@@ -32,7 +32,7 @@ _ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*"
 ALL_PERMISSIONS = (ALLOW_ALL_POLICY, _ADMINISTRATION)
 
 
-def permissions_granted_by_removing(*policies: Policy) -> list[Policy]:
+def permissions_gained_without_policies(*policies: Policy) -> list[Policy]:
     """Return the permissions that somebody may gain when these policies stop applying.
 
     The result is empty if the policies have no Deny. Otherwise it allows everything, and it includes the cluster
@@ -40,7 +40,9 @@ def permissions_granted_by_removing(*policies: Policy) -> list[Policy]:
     """
     denials = [statement for policy in policies for statement in policy.statements if not statement.allows]
     is_aimed = any(
-        cluster_actions_in(each.written_actions) or each.actions <= CLUSTER_ACTIONS for each in denials if each.actions
+        cluster_actions_in_patterns(each.written_actions) or each.actions <= CLUSTER_ACTIONS
+        for each in denials
+        if each.actions
     )
     return [*ALL_PERMISSIONS] if is_aimed else [ALLOW_ALL_POLICY] if denials else []
 
@@ -62,7 +64,7 @@ def exceeds_caller_permissions(caller: Caller, granted: Iterable[Policy], *, del
         return False
     own = [_CombinedPermissions(policies) for policies in sources]
     return any(
-        permissions.is_exceeded_by(statement, resources)
+        permissions.is_exceeded_by_statement(statement, resources)
         for policy in granted
         for statement, (resources, _) in zip(policy.statements, _statement_resources(policy), strict=True)
         if statement.allows
@@ -90,7 +92,7 @@ class _CombinedPermissions:
         self._minio_statements = [statement for statement, _ in pairs if _minio_actions(statement)]
         self._comparisons_left = COMPARISONS_MAX
 
-    def is_exceeded_by(self, statement: Statement, resources: tuple[str, ...]) -> bool:
+    def is_exceeded_by_statement(self, statement: Statement, resources: tuple[str, ...]) -> bool:
         """Return whether `statement` allows anything on the resources that these policies do not allow."""
         denied_calls = set[str]().union(*(_minio_actions(one) for one in self._minio_statements if not one.allows))
         if calls := _minio_actions(statement):
@@ -111,23 +113,27 @@ class _CombinedPermissions:
             for own, patterns in self._allowing:
                 if not actions:
                     break
-                if not actions.isdisjoint(own.actions) and self._any_pattern_covers(patterns, wide):
+                if not actions.isdisjoint(own.actions) and self._any_pattern_covers_resource(patterns, wide):
                     actions -= own.actions
             if actions:
                 return True
             for denied, patterns, excepted in self._denying:
                 if denied.actions.isdisjoint(statement.actions):
                     continue
-                if not self._any_pattern_covers(patterns, wide) if excepted else patterns.may_overlap(wide):
+                if (
+                    not self._any_pattern_covers_resource(patterns, wide)
+                    if excepted
+                    else patterns.may_overlap_resource(wide)
+                ):
                     return True
         return False
 
-    def _any_pattern_covers(self, patterns: "_ResourcePatterns", resource: str) -> bool:
+    def _any_pattern_covers_resource(self, patterns: "_ResourcePatterns", resource: str) -> bool:
         """Return whether one of the patterns matches everything that `resource` matches. Returns False once the limit
         `COMPARISONS_MAX` is reached."""
-        possible = patterns.candidates_covering(resource)
+        possible = patterns.patterns_that_may_cover_resource(resource)
         self._comparisons_left -= len(possible)
-        return self._comparisons_left >= 0 and any(_pattern_covers(pattern, resource) for pattern in possible)
+        return self._comparisons_left >= 0 and any(_pattern_covers_other(pattern, resource) for pattern in possible)
 
 
 def _applicable_actions(statement: Statement, resources: Iterable[str]) -> set[str]:
@@ -163,14 +169,14 @@ class _ResourcePatterns:
     def __init__(self, patterns: Iterable[str]) -> None:
         self._patterns = [(_literal_prefix(pattern), pattern) for pattern in patterns]
 
-    def candidates_covering(self, resource: str) -> list[str]:
+    def patterns_that_may_cover_resource(self, resource: str) -> list[str]:
         """Return the patterns that might match everything that `resource` matches.
 
         Patterns with a variable are excluded, because their value depends on the caller.
         """
         return [text for start, text in self._patterns if resource.startswith(start) and "$" not in text]
 
-    def may_overlap(self, resource: str) -> bool:
+    def may_overlap_resource(self, resource: str) -> bool:
         """Return whether any of the patterns could match something that `resource` matches."""
         begin = _literal_prefix(resource)
         return any(start.startswith(begin) or begin.startswith(start) for start, _ in self._patterns)
@@ -193,7 +199,7 @@ def _literal_prefix(pattern: str) -> str:
     return re.split(r"[*?$]", pattern, maxsplit=1)[0]
 
 
-def _pattern_covers(pattern: str, other: str) -> bool:
+def _pattern_covers_other(pattern: str, other: str) -> bool:
     """Return whether `pattern` matches everything that the pattern `other` matches."""
     if pattern in ("*", other):
         return True

@@ -8,7 +8,7 @@ from functools import partial
 from api.core.access.call import Call
 from api.core.access.keyring import CachedKey, Keyring
 from api.core.access.new_policies import parse_new_policy
-from api.core.access.policies.condition_keys import entity_tag_keys, request_tag_keys
+from api.core.access.policies.condition_keys import entity_tag_condition_keys, request_tag_condition_keys
 from api.core.access.policies.decision import Caller
 from api.core.access.policies.document import Policy
 from api.core.access.policies.statements import Kind
@@ -16,9 +16,9 @@ from api.core.access.principal import ConditionValues
 from api.core.operations.commits import commit, read
 from api.protocols.iam.protocol.arns import (
     api_name_of_kind,
-    arn_of,
     build_arn,
-    check_name,
+    check_entity_name,
+    entity_arn,
     parse_policy_arn,
     validation_error,
 )
@@ -119,7 +119,7 @@ class IamRequest:
     def entity_parameter(self, kind: EntityKind) -> Entity:
         """Return the entity specified by the name parameter for this kind, such as `UserName`."""
         field = f"{api_name_of_kind(kind)}Name"
-        return Entity(kind, self.account, check_name(field, self.required_parameter(field), kind))
+        return Entity(kind, self.account, check_entity_name(field, self.required_parameter(field), kind))
 
     def int_parameter(self, name: str, default: int, least: int, most: int) -> int:
         """Return an integer parameter, which must be between `least` and `most`, or `default` if it is absent."""
@@ -237,15 +237,17 @@ class IamRequest:
         one = found.entity
         tags = getattr(one, "tags", {})
         if found.boundary is not None:
-            known.setdefault(BOUNDARY_CONDITION_KEY, arn_of(found.boundary))
+            known.setdefault(BOUNDARY_CONDITION_KEY, entity_arn(found.boundary))
         if isinstance(keys := known.get("aws:tagkeys"), tuple) and isinstance(one, User | Role):
             # Add the request's tag keys as they are spelled in the stored tags, which may differ in letter case.
             known["aws:tagkeys"] = tuple({*keys, *matching_tag_keys(tags, keys)})
         return Resource(
-            arn_of(one), entity_tag_keys(tags) | known, await granted_policies(found) if granted_policies else ()
+            entity_arn(one),
+            entity_tag_condition_keys(tags) | known,
+            await granted_policies(found) if granted_policies else (),
         )
 
-    async def authorize_creation(self, entity: Entity, path: str, granted: Sequence[Policy] = ()) -> None:
+    async def authorize_entity_creation(self, entity: Entity, path: str, granted: Sequence[Policy] = ()) -> None:
         """Check that the caller may create an entity, and tag it if the request has tags.
 
         `granted` contains the policies whose permissions the action grants. Raises Refused (AccessDenied) if the caller
@@ -254,7 +256,11 @@ class IamRequest:
         tags = self.tags()
 
         async def find_resource() -> Resource:
-            facts = {**entity_tag_keys(tags), **request_tag_keys(tags), **await self._policy_condition_keys()}
+            facts = {
+                **entity_tag_condition_keys(tags),
+                **request_tag_condition_keys(tags),
+                **await self._policy_condition_keys(),
+            }
             return Resource(build_arn(entity.kind, entity.account, path, entity.name), facts, granted)
 
         await self.authorize_resource(find_resource)
@@ -274,7 +280,7 @@ class IamRequest:
             return {}
         policy = parse_policy_arn(given, self.account)
         if (found := await self._find_entity(policy)) is not None:
-            return {key: arn_of(found.entity)}
+            return {key: entity_arn(found.entity)}
         return {key: build_arn("policy", AWS_ACCOUNT, "/", policy.name) if policy.account == AWS_ACCOUNT else given}
 
     async def _find_entity(self, entity: Entity) -> EntityFound | None:

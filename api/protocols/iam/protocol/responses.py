@@ -107,7 +107,7 @@ def _xml_response(status: int, service: Service, root: str, inner: str, request_
     return Response(status, tuple(headers), body, length=len(body), error_code=code)
 
 
-def member_list(name: str, items: list[str]) -> str:
+def xml_member_list(name: str, items: list[str]) -> str:
     """Return an XML list in which each item is wrapped in a `member` element."""
     return xml.group(name, *(xml.group("member", item) for item in items))
 
@@ -120,4 +120,4 @@ def time_element(name: str, time_ms: int) -> str:
 def tags_element(given: dict[str, str]) -> str:
     """Return the XML element `Tags`, sorted by key."""
     pairs = sorted(given.items(), key=lambda pair: name_sort_key(pair[0]))
-    return member_list("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])
+    return xml_member_list("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])

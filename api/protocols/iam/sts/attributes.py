@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.policies.condition_keys import request_tag_condition_keys
 from api.core.access.principal import ConditionValues
 from api.core.access.sessions import Session
 from api.protocols.iam.protocol.arns import validation_error
@@ -69,9 +69,9 @@ class SessionAttributes:
     def facts(self) -> ConditionValues:
         """The policy condition keys of a request that sets these attributes."""
         others: ConditionValues = {"sts:transitivetagkeys": self.transitive, "sts:sourceidentity": self.source_identity}
-        return request_tag_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
+        return request_tag_condition_keys(dict(self.tags)) | {key: value for key, value in others.items() if value}
 
-    def inherit_from(self, session: Session | None) -> "SessionAttributes":
+    def inherit_from_session(self, session: Session | None) -> "SessionAttributes":
         """Return these attributes plus the transitive tags and the source identity inherited from the calling session.
 
         Raises Refused (ValidationError) if these attributes would override an inherited value.
@@ -93,9 +93,9 @@ def attributes_from_claims(claims: Mapping[str, object]) -> SessionAttributes:
 
     Raises Refused (ValidationError, PackedPolicyTooLarge) if they are invalid or too large.
     """
-    nested = _require_object(claims.get(_TAGS_CLAIM, {}))
+    nested = _require_json_object(claims.get(_TAGS_CLAIM, {}))
     flat = f"{_TAGS_CLAIM}/principal_tags/"
-    tags = [*_require_object(nested.get("principal_tags", {})).items()]
+    tags = [*_require_json_object(nested.get("principal_tags", {})).items()]
     tags += [(name.removeprefix(flat), value) for name, value in claims.items() if name.startswith(flat)]
     transitive = nested.get("transitive_tag_keys", claims.get(f"{_TAGS_CLAIM}/transitive_tag_keys", []))
     return SessionAttributes(
@@ -105,7 +105,7 @@ def attributes_from_claims(claims: Mapping[str, object]) -> SessionAttributes:
     )
 
 
-def _require_object(value: object) -> dict[str, object]:
+def _require_json_object(value: object) -> dict[str, object]:
     if not isinstance(value, dict):
         raise validation_error(f"the token claim {_TAGS_CLAIM} and its field principal_tags must be JSON objects")
     return value

@@ -9,7 +9,7 @@ from api.protocols.iam.external.permissions import PermissionCollector
 from api.protocols.iam.external.web import sign_in
 from api.protocols.iam.protocol.arns import validation_error
 from api.protocols.iam.protocol.request import IamRequest
-from api.protocols.iam.sts.credentials import DURATION_S_MIN, issue_credentials
+from api.protocols.iam.sts.credentials import DURATION_S_MIN, issue_temporary_credentials
 from api.protocols.iam.sts.tokens import TokenIdentity
 from api.protocols.iam.sts.web_identity import (
     FETCH_TIMEOUT_S,
@@ -41,7 +41,7 @@ async def assume_without_role(request: IamRequest, issuers: WebIdentityVerifier,
     )
     request.call.notes.user = f"oidc:{user.name}"
     policies = await session_policies_without_role(request, services.keyring.root, like_minio=like_minio)
-    made = await issue_credentials(request, duration_s, name=user.name, policies=policies, web=user)
+    made = await issue_temporary_credentials(request, duration_s, name=user.name, policies=policies, web=user)
     return made + element("SubjectFromWebIdentityToken", user.subject) + element("Audience", user.audience)
 
 

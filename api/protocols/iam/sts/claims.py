@@ -9,7 +9,7 @@ import base64
 
 import msgspec
 
-from api.core.access.policies.condition_keys import Claim, claim_keys
+from api.core.access.policies.condition_keys import Claim, claim_condition_keys
 from api.core.access.policies.document import Policy
 from api.protocols.iam.protocol.arns import validation_error
 from cluster.errors import Corrupt
@@ -40,7 +40,7 @@ def explain_trust_refusal(trust: Policy, provider: str, claims: tuple[Claim, ...
 
     Returns an empty string if the claims are not the cause of the refusal.
     """
-    facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
+    facts, prefix = claim_condition_keys(provider, claims), f"{provider.lower()}:"
     unmet = [
         [one.key for one in statement.conditions if one.key.startswith(prefix) and not one.holds(facts)]
         for statement in trust.statements_allowing("sts:AssumeRoleWithWebIdentity")
@@ -56,7 +56,7 @@ def explain_trust_refusal(trust: Policy, provider: str, claims: tuple[Claim, ...
 
 def missing_claims_that_could_restrict(policy: Policy, provider: str, claims: tuple[Claim, ...]) -> set[str]:
     """Return the names of the missing claims that could make a policy allow less if they were present."""
-    facts, prefix = claim_keys(provider, claims), f"{provider.lower()}:"
+    facts, prefix = claim_condition_keys(provider, claims), f"{provider.lower()}:"
     found = set[str]()
     for statement in policy.statements:
         conditions = [one for one in statement.conditions if one.key.startswith(prefix) and not one.variables]

@@ -5,7 +5,7 @@ import re
 from api.core.access.external import LdapUser, WebUser
 from api.core.access.policies.condition_keys import Claim
 from api.core.access.policies.decision import decide
-from api.core.access.sessions import Session, new_credentials, seal_session
+from api.core.access.sessions import Session, new_temporary_credentials, seal_session
 from api.protocols.iam.protocol.arns import validation_error
 from api.protocols.iam.protocol.authorization import access_denied_error
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
@@ -42,8 +42,8 @@ async def get_session_token(request: IamRequest) -> str:
     duration_s = request.int_parameter(
         "DurationSeconds", min(_DEFAULT_DURATION_S, most), DURATION_S_MIN, USER_SESSION_S_MAX
     )
-    authorize_own_session(request, "sts:GetSessionToken")
-    return await issue_credentials(request, min(duration_s, most))
+    authorize_session_as_caller(request, "sts:GetSessionToken")
+    return await issue_temporary_credentials(request, min(duration_s, most))
 
 
 async def get_federation_token(request: IamRequest) -> str:
@@ -56,14 +56,16 @@ async def get_federation_token(request: IamRequest) -> str:
     _require_long_term_credentials(request)
     number = request.caller.account_id
     arn = f"arn:aws:sts::{number}:federated-user/{name}"
-    attributes = await requested_attributes(request)
+    attributes = await requested_session_attributes(request)
     await request.authorize_arn(arn, attributes.facts)
     if attributes.tags:
         await request.authorize_arn(arn, attributes.facts, "TagSession")
     policies = await merge_session_policies(request, request.account) or (DENY_ALL_POLICY,)
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     user = element("FederatedUserId", f"{number}:{name}") + element("Arn", arn)
-    made = await issue_credentials(request, min(duration_s, most), name=name, policies=policies, attributes=attributes)
+    made = await issue_temporary_credentials(
+        request, min(duration_s, most), name=name, policies=policies, attributes=attributes
+    )
     return made + group("FederatedUser", user)
 
 
@@ -76,7 +78,7 @@ def check_session_name(field: str, name: str) -> str:
     return name
 
 
-async def requested_attributes(request: IamRequest) -> SessionAttributes:
+async def requested_session_attributes(request: IamRequest) -> SessionAttributes:
     """Return the session tags and the source identity in the request's parameters.
 
     Raises Refused: ValidationError or PackedPolicyTooLarge if they are invalid or too large, and LevelTooLow.
@@ -90,7 +92,7 @@ async def requested_attributes(request: IamRequest) -> SessionAttributes:
     return attributes
 
 
-def authorize_own_session(request: IamRequest, *actions: str) -> None:
+def authorize_session_as_caller(request: IamRequest, *actions: str) -> None:
     """Check that the caller may create temporary credentials that have the caller's own permissions.
 
     Raises Refused (AccessDenied) if the caller already has temporary credentials, or if a policy denies one of the
@@ -110,7 +112,7 @@ def _require_long_term_credentials(request: IamRequest) -> None:
         )
 
 
-async def issue_credentials(
+async def issue_temporary_credentials(
     request: IamRequest,
     duration_s: int,
     *,
@@ -128,7 +130,7 @@ async def issue_credentials(
     They expire no later than the caller's access key. `Session` describes the arguments.
     """
     key = await request.caller_long_term_key()
-    made, now = new_credentials(), int(request.services.now())
+    made, now = new_temporary_credentials(), int(request.services.now())
     parent, mark, expires_s = "", b"", now + duration_s
     if key is not None:
         parent, mark = request.services.keyring.secret_fingerprint(key.principal)

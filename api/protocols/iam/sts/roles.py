@@ -5,12 +5,17 @@ from dataclasses import dataclass
 from functools import partial
 
 from api.core.access.identities import compile_stored_policy
-from api.core.access.policies.condition_keys import SESSION_CLAIMS, Claim, claim_keys, entity_tag_keys
+from api.core.access.policies.condition_keys import (
+    SESSION_CLAIMS,
+    Claim,
+    claim_condition_keys,
+    entity_tag_condition_keys,
+)
 from api.core.access.policies.decision import Caller, decide_assume_role
 from api.core.access.policies.decision import Role as Assumed
 from api.core.access.policies.document import Policy
 from api.core.access.principal import ConditionValues, account_id
-from api.protocols.iam.protocol.arns import arn_of, parse_role_arn, validation_error
+from api.protocols.iam.protocol.arns import entity_arn, parse_role_arn, validation_error
 from api.protocols.iam.protocol.authorization import access_denied_error
 from api.protocols.iam.protocol.request import IamRequest, Operations, define_operation
 from api.protocols.iam.sts.accounts import AccountNumberCache
@@ -19,8 +24,8 @@ from api.protocols.iam.sts.claims import USER_INFO, explain_trust_refusal, unsea
 from api.protocols.iam.sts.credentials import (
     DURATION_S_MIN,
     check_session_name,
-    issue_credentials,
-    requested_attributes,
+    issue_temporary_credentials,
+    requested_session_attributes,
 )
 from api.protocols.iam.sts.session_policies import merge_session_policies
 from api.protocols.iam.sts.web_identity import WebIdentityVerifier
@@ -72,7 +77,7 @@ class RoleHandlers:
         async def caller() -> Caller:
             return (await request.services.authorizer.current_principal(request.call)).caller
 
-        attributes = (await requested_attributes(request)).inherit_from(request.call.principal.session)
+        attributes = (await requested_session_attributes(request)).inherit_from_session(request.call.principal.session)
         role = await self._authorize_assume_role(request, caller, {**facts, "sts:rolesessionname": name}, attributes)
         return await _create_role_session(request, role, name, attributes)
 
@@ -95,7 +100,7 @@ class RoleHandlers:
         async def caller() -> Caller:
             return found
 
-        facts = claim_keys(identity.provider, claims) | {"sts:rolesessionname": name}
+        facts = claim_condition_keys(identity.provider, claims) | {"sts:rolesessionname": name}
         explain = partial(explain_trust_refusal, provider=identity.provider, claims=claims)
         role = await self._authorize_assume_role(request, caller, facts, identity.attributes, explain)
         described = (
@@ -141,12 +146,12 @@ class RoleHandlers:
                     sender, action, given, "there is no such role, or it does not trust the caller"
                 ) from None
             assert role is not None, "GetEntity for a role must return a role"
-            if request.call.authorization.is_unchanged(meta, revision):
+            if request.call.authorization.are_rules_unchanged_since(meta, revision):
                 break
         trusted = Assumed(
-            arn_of(role), role.account, account_id(role.account), compile_stored_policy(role.trust_policy, "trust")
+            entity_arn(role), role.account, account_id(role.account), compile_stored_policy(role.trust_policy, "trust")
         )
-        facts = {**request.facts, **facts, **attributes.facts, **entity_tag_keys(role.tags)}
+        facts = {**request.facts, **facts, **attributes.facts, **entity_tag_condition_keys(role.tags)}
         decision = decide_assume_role(sender, action, trusted, facts)
         request.call.notes.record_decision(action, given, decision, allowed=decision.allowed)
         if not decision.allowed and explain is not None and (cause := explain(trusted.trust_policy)):
@@ -178,7 +183,7 @@ async def _create_role_session(
             f"the requested DurationSeconds {duration_s} exceeds {most}, the maximum session duration for this role"
         )
     policies = await merge_session_policies(request, role.account)
-    made = await issue_credentials(
+    made = await issue_temporary_credentials(
         request,
         duration_s,
         role_id=role.role_id,

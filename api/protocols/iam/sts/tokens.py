@@ -14,7 +14,7 @@ from joserfc.errors import ExpiredTokenError, InvalidKeyIdError, JoseError
 from joserfc.jwk import KeySet
 from joserfc.jws import JWSRegistry
 
-from api.core.access.policies.condition_keys import Claim, provider_name
+from api.core.access.policies.condition_keys import Claim, oidc_provider_name
 from api.protocols.iam.sts.attributes import SessionAttributes, attributes_from_claims
 from cluster.errors import Refused
 from cluster.oidc import OidcConfig
@@ -90,17 +90,19 @@ def _identity_from_claims(claims: dict[str, object], issuer: OidcConfig) -> Toke
     except Refused as error:
         raise invalid_token_error(error.message) from None
     testable = claims_for_policy_conditions(claims | {"aud": audience, "oaud": named})
-    return TokenIdentity(provider_name(issuer.issuer), subject, audience, testable, attributes)
+    return TokenIdentity(oidc_provider_name(issuer.issuer), subject, audience, testable, attributes)
 
 
 def claims_for_policy_conditions(claims: dict[str, object]) -> tuple[Claim, ...]:
     """Return the claims that policy conditions can test, with lowercase names."""
     # A lowercase name takes precedence over other spellings, so that a claim `Email` cannot override `email`.
     values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
-    return tuple((name, value) for name, each in values.items() if (value := _condition_value(each)) is not None)
+    return tuple(
+        (name, value) for name, each in values.items() if (value := _claim_to_condition_value(each)) is not None
+    )
 
 
-def _condition_value(claim: object) -> str | tuple[str, ...] | None:
+def _claim_to_condition_value(claim: object) -> str | tuple[str, ...] | None:
     """Convert a claim to the value of a condition key. Returns None for a JSON object."""
     if isinstance(claim, list):
         return tuple(text for each in claim if (text := _scalar_as_string(each)) is not None)
@@ -118,7 +120,7 @@ def _parse_key_set(keys: bytes) -> KeySet:
     return KeySet.import_key_set(msgspec.json.decode(keys))
 
 
-def check_keys(keys: bytes) -> None:
+def check_jwk_set(keys: bytes) -> None:
     """Check that the bytes are a valid JWK Set. Raises ValueError otherwise."""
     try:
         _parse_key_set(keys)

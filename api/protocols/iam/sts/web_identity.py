@@ -144,7 +144,7 @@ async def fetch_user_info(
     return more
 
 
-async def _fetch_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
+async def _fetch_issuer_keys(get: Fetch, config: OidcConfig) -> tuple[str, bytes]:
     """Fetch an issuer's key set, and return the issuer's published name and the keys. Raises OSError, ValueError."""
     name, url = config.issuer, config.jwks_url
     if not url:
@@ -167,7 +167,7 @@ class _IssuerClaim(msgspec.Struct):
 
 
 @dataclass(slots=True)
-class _IssuerState:
+class _IssuerKeyCache:
     config: OidcConfig
     name: str = ""
     keys: bytes | None = None
@@ -179,7 +179,7 @@ class WebIdentityVerifier:
     """Verifies web identity tokens with the cached keys of the configured issuers."""
 
     def __init__(self, configs: tuple[OidcConfig, ...], get: Fetch = fetch) -> None:
-        self._issuers = {config: _IssuerState(config) for config in configs}
+        self._issuers = {config: _IssuerKeyCache(config) for config in configs}
         self._for_roles = {
             one.issuer: one for one in sorted(configs, key=lambda one: not one.assigns_policies_directly)
         }
@@ -201,7 +201,7 @@ class WebIdentityVerifier:
 
         issuer = self._issuers[config]
         for max_age_s in (KEY_CACHE_S, KEY_REFETCH_INTERVAL_S):
-            keys = await self._get_keys(issuer, max_age_s)
+            keys = await self._get_issuer_keys(issuer, max_age_s)
             if not named or not matches_issuer(config, issuer.name, named):
                 raise invalid_token_error(f"it is from another issuer, {named[:200]!r}")
             try:
@@ -210,12 +210,12 @@ class WebIdentityVerifier:
                 continue  # retry with fresher keys: the issuer may have rotated them
         raise invalid_token_error("it is signed with a key that its issuer does not publish")
 
-    async def _get_keys(self, issuer: _IssuerState, max_age_s: float) -> bytes:
+    async def _get_issuer_keys(self, issuer: _IssuerKeyCache, max_age_s: float) -> bytes:
         """Return the issuer's keys, and fetch them first if they are older than `max_age_s`.
 
         Older keys are returned if another request is fetching the keys, or if the fetch fails.
         """
-        from api.protocols.iam.sts.tokens import check_keys
+        from api.protocols.iam.sts.tokens import check_jwk_set
 
         if issuer.keys is not None and issuer.lock.locked() and max_age_s == KEY_CACHE_S:
             return issuer.keys  # a slow issuer delays only the fetching request and tokens with unknown keys
@@ -224,8 +224,8 @@ class WebIdentityVerifier:
             if now - issuer.read_at >= (max_age_s if issuer.keys else KEY_REFETCH_INTERVAL_S):
                 issuer.read_at = now
                 try:
-                    name, keys = await _fetch_keys(self._fetch, issuer.config)
-                    check_keys(keys)
+                    name, keys = await _fetch_issuer_keys(self._fetch, issuer.config)
+                    check_jwk_set(keys)
                     issuer.name, issuer.keys = name, keys
                 except (OSError, ValueError, msgspec.DecodeError, RecursionError) as error:
                     _log.warning("oidc_keys_unavailable", issuer=issuer.config.issuer, reason=str(error))

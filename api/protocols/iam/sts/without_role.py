@@ -13,9 +13,9 @@ from api.protocols.iam.sts.accounts import AccountNumberCache
 from api.protocols.iam.sts.credentials import (
     DURATION_S_MIN,
     USER_SESSION_S_MAX,
-    authorize_own_session,
-    issue_credentials,
-    requested_attributes,
+    authorize_session_as_caller,
+    issue_temporary_credentials,
+    requested_session_attributes,
 )
 from api.protocols.iam.sts.session_policies import merge_session_policies
 from api.protocols.s3.protocol.xml import element, group
@@ -59,15 +59,17 @@ async def issue_session_with_own_permissions(request: IamRequest) -> str:
     """Handle AssumeRole without a role, and return the XML result. The action needs no Allow, but a policy can deny
     it."""
     duration_s = request.int_parameter("DurationSeconds", SESSION_S_MIN, DURATION_S_MIN, DURATION_S_MAX)
-    authorize_own_session(request, "sts:AssumeRole", "sts:GetSessionToken")
-    if (await requested_attributes(request)).required_actions:  # a session tag would override the user's tag
+    authorize_session_as_caller(request, "sts:AssumeRole", "sts:GetSessionToken")
+    if (await requested_session_attributes(request)).required_actions:  # a session tag would override the user's tag
         raise validation_error("the parameters Tags and SourceIdentity require a role; set RoleArn")
     policies = await session_policies_without_role(request, request.account, like_minio=True)
     # A root user has some permissions that do not come from a policy. So a root session with a session policy is issued
     # as a federated user, which lacks those permissions.
     name = "root" if policies and request.caller.kind == "root" else ""
     user = element("AssumedRoleId", str(request.caller.facts["aws:userid"])) + element("Arn", request.caller.arn)
-    return await issue_credentials(request, duration_s, name=name, policies=policies) + group("AssumedRoleUser", user)
+    return await issue_temporary_credentials(request, duration_s, name=name, policies=policies) + group(
+        "AssumedRoleUser", user
+    )
 
 
 def max_session_duration_s(*, like_minio: bool) -> int:

@@ -15,7 +15,7 @@ from api.core.access.principal import ANONYMOUS
 from api.protocols.s3.auth.claims import IN_QUERY, Claim, ClaimV2, signature_attributes
 from api.protocols.s3.auth.payload import parse_payload_header
 from api.protocols.s3.auth.post_signature import PostClaim
-from api.protocols.s3.auth.presigned import merge_hoisted_headers
+from api.protocols.s3.auth.presigned import merge_query_headers
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signed_body import Body, open_body
 from api.protocols.s3.protocol.minio_values import normalize_query
@@ -43,7 +43,9 @@ class Keys(Protocol):
     ) -> CachedKey | None:
         """Return the access key if `matches` returns True for its secret, otherwise None."""
 
-    async def open_session(self, access_key: str, token: str, *, deadline: float, trace_id: str = "") -> CachedKey:
+    async def decrypt_session_token(
+        self, access_key: str, token: str, *, deadline: float, trace_id: str = ""
+    ) -> CachedKey:
         """Validate the session token of temporary credentials, and return their secret and principal."""
 
 
@@ -63,7 +65,7 @@ class SignedPayload:
         because it hashes the bytes anyway, and compares the hash before it commits.
         """
         if digested:
-            self._body.skip_hash()
+            self._body.skip_sha256_verification()
         return self._body
 
     def trailers(self) -> Mapping[str, str]:
@@ -94,7 +96,7 @@ class SignatureAuthentication:
             return await self._authenticate_ignoring_custom_parameters(request, bucket)
         if self._like_minio and isinstance(claim, ClaimV2):
             return await self._authenticate_ignoring_custom_parameters(request, bucket)
-        return await self._verify(claim, request, bucket)
+        return await self._verify_signature_and_open_body(claim, request, bucket)
 
     async def _authenticate_ignoring_custom_parameters(
         self, request: Request, bucket: str | None
@@ -106,18 +108,20 @@ class SignatureAuthentication:
         """
         plain = replace(request, query=normalize_query(request.query))
         claim = parse(plain, v2=self._v2, like_minio=True)
-        return await self._verify(claim, plain, bucket, None if isinstance(claim, ClaimV2) else request)
+        return await self._verify_signature_and_open_body(
+            claim, plain, bucket, None if isinstance(claim, ClaimV2) else request
+        )
 
-    async def authenticate_control(self, request: Request) -> AuthenticatedRequest:
+    async def authenticate_s3_control_request(self, request: Request) -> AuthenticatedRequest:
         """Authenticate an S3 Control request.
 
         Unlike `authenticate`, this accepts only Signature Version 4, and allows repeated query parameters if the
         signature is in the Authorization header. The signature still covers the query.
         """
         signed = replace(request, query=b"") if "authorization" in request.headers else request
-        return await self._verify(parse(signed, like_minio=self._like_minio), request, None)
+        return await self._verify_signature_and_open_body(parse(signed, like_minio=self._like_minio), request, None)
 
-    async def _verify(
+    async def _verify_signature_and_open_body(
         self, claim: Claim | None, request: Request, bucket: str | None, signed_request: Request | None = None
     ) -> AuthenticatedRequest:
         """Verify the parsed signature `claim` and open the request body. Without a claim, the request is anonymous.
@@ -139,7 +143,7 @@ class SignatureAuthentication:
         body = open_body(request, verified.payload, verified.chunk_key)
         signature = signature_attributes(claim)
         if signature.kind == IN_QUERY:
-            request = replace(request, headers=merge_hoisted_headers(request))
+            request = replace(request, headers=merge_query_headers(request))
         return AuthenticatedRequest(known.principal, SignedPayload(body), request, signature)
 
 
@@ -158,7 +162,7 @@ async def authenticate_access_key[T](
     access_key, ticket = claim.access_key, current_ticket.get()
     if claim.token:
         deadline, trace_id = request.deadline, request.request_id
-        found = await keys.open_session(access_key, claim.token, deadline=deadline, trace_id=trace_id)
+        found = await keys.decrypt_session_token(access_key, claim.token, deadline=deadline, trace_id=trace_id)
         request.notes.access_key = access_key
         checked = check(found.secret)
         if ticket is not None:

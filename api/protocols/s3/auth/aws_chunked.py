@@ -19,10 +19,10 @@ import re
 from collections.abc import Sequence
 from enum import Enum, auto
 
-from api.protocols.s3.auth.payload import Chunked
+from api.protocols.s3.auth.payload import ChunkedPayload
 from api.protocols.s3.auth.signing_key import (
     EMPTY_SHA256,
-    ChunkKey,
+    ChunkSigningKey,
     compute_signature,
     new_sha256,
     signature_mismatch_error,
@@ -71,7 +71,7 @@ class ChunkedDecoder:
     used after an error.
     """
 
-    def __init__(self, form: Chunked, size: int, announced: Sequence[str], key: ChunkKey | None) -> None:
+    def __init__(self, form: ChunkedPayload, size: int, announced: Sequence[str], key: ChunkSigningKey | None) -> None:
         assert form.signed == (key is not None), "a signing key must be given if and only if the chunks are signed"
         self.trailers: dict[str, str] = {}
         self._form = form

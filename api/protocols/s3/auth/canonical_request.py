@@ -24,8 +24,8 @@ _VISIBLE = bytes(range(0x21, 0x7F))
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
     """Return the encodings of a path that a client may have signed, starting with the one that AWS documents."""
-    return _distinct_encodings(
-        quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", encode_as_sent(path) or "/"
+    return _canonical_and_sent_forms(
+        quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", path_or_query_as_sent(path) or "/"
     )
 
 
@@ -37,7 +37,7 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
     covered = [(name, value) for name, _, value in items if _decode_query_component(name) != SIGNATURE_PARAMETER]
     pairs = [(_canonicalize_query_component(name), _canonicalize_query_component(value)) for name, value in covered]
     sent = b"&".join([b"%s=%s" % item for item in sorted(covered)])
-    forms = _distinct_encodings(_join_parameters(sorted(pairs)), encode_as_sent(sent))
+    forms = _canonical_and_sent_forms(_join_parameters(sorted(pairs)), path_or_query_as_sent(sent))
     if len(dict(pairs)) == len(pairs):
         return forms
     # Also accept a query that is sorted only by name, because MinIO's Go client does not sort the values of a repeated
@@ -72,7 +72,7 @@ def normalize_whitespace(value: str) -> str:
     return _SPACES.sub(" ", value) if "  " in value or "\t" in value else value
 
 
-def encode_as_sent(raw: bytes) -> str:
+def path_or_query_as_sent(raw: bytes) -> str:
     """Return a path or query as the client sent it. Only bytes outside visible ASCII are percent-encoded, as in
     `api.runtime.server`."""
     return quote_from_bytes(raw, safe=_VISIBLE)
@@ -82,7 +82,7 @@ def _join_parameters(pairs: list[tuple[str, str]]) -> str:
     return "&".join([f"{name}={value}" for name, value in pairs])
 
 
-def _distinct_encodings(encoded: str, sent: str) -> tuple[str, ...]:
+def _canonical_and_sent_forms(encoded: str, sent: str) -> tuple[str, ...]:
     return (encoded,) if sent == encoded else (encoded, sent)
 
 

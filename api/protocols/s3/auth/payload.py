@@ -18,7 +18,7 @@ _SHA256 = re.compile(r"[0-9a-fA-F]{64}")
 
 
 @record
-class Unsigned:
+class UnsignedPayload:
     """A request body whose content is not covered by the signature."""
 
 
@@ -30,7 +30,7 @@ class HashedPayload:
 
 
 @record
-class Chunked:
+class ChunkedPayload:
     """A request body in aws-chunked framing. If `signed` is set, each chunk has a signature. If `trailer` is set,
     trailing headers may follow the last chunk."""
 
@@ -38,20 +38,20 @@ class Chunked:
     trailer: bool
 
 
-type Payload = Unsigned | HashedPayload | Chunked
+type Payload = UnsignedPayload | HashedPayload | ChunkedPayload
 
-_CHUNKED: Mapping[str, Chunked] = {
-    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD": Chunked(signed=True, trailer=False),
-    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER": Chunked(signed=True, trailer=True),
-    "STREAMING-UNSIGNED-PAYLOAD-TRAILER": Chunked(signed=False, trailer=True),
+_CHUNKED: Mapping[str, ChunkedPayload] = {
+    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD": ChunkedPayload(signed=True, trailer=False),
+    "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER": ChunkedPayload(signed=True, trailer=True),
+    "STREAMING-UNSIGNED-PAYLOAD-TRAILER": ChunkedPayload(signed=False, trailer=True),
 }
 
 
 @lru_cache(maxsize=8)
-def parse_payload(text: str) -> Payload:
+def parse_content_sha256(text: str) -> Payload:
     """Parse a value of x-amz-content-sha256. Raises Refused (InvalidArgument)."""
     if text == UNSIGNED_PAYLOAD:
-        return Unsigned()
+        return UnsignedPayload()
     if _SHA256.fullmatch(text):
         return HashedPayload(bytes.fromhex(text))
     if text in _CHUNKED:
@@ -65,4 +65,4 @@ def parse_payload_header(headers: Mapping[str, str]) -> Payload:
 
     Raises Refused (InvalidArgument) for an invalid value.
     """
-    return parse_payload(headers.get(HEADER, UNSIGNED_PAYLOAD))
+    return parse_content_sha256(headers.get(HEADER, UNSIGNED_PAYLOAD))

@@ -62,7 +62,7 @@ def parse_form_signature(fields: Mapping[str, str], *, v2: bool = False) -> Post
             raise invalid_argument(name, "", f"Bucket POST must contain a field named '{name}'.  {hint}")
     if is_v2:
         return PostClaim(fields["awsaccesskeyid"], fields["policy"], fields["signature"], token=session_token(fields))
-    return _parse_v4(fields)
+    return _parse_v4_form_fields(fields)
 
 
 def verify_form_signature(claim: PostClaim, secret: str, now: float) -> None:
@@ -79,7 +79,7 @@ def verify_form_signature(claim: PostClaim, secret: str, now: float) -> None:
         raise signature_mismatch_error(claim.access_key, claim.signature, claim.policy)
 
 
-def _parse_v4(fields: Mapping[str, str]) -> PostClaim:
+def _parse_v4_form_fields(fields: Mapping[str, str]) -> PostClaim:
     algorithm, credential, date = (fields[name.lower()] for name in _FIELDS_V4[:3])
     if algorithm != ALGORITHM:
         raise invalid_argument("X-Amz-Algorithm", algorithm, f'X-Amz-Algorithm only supports "{ALGORITHM}"')

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from api.protocols.s3.auth import signature_v2
 from api.protocols.s3.auth.claims import ClaimV4
-from api.protocols.s3.auth.payload import HEADER, UNSIGNED_PAYLOAD, Chunked, parse_payload
+from api.protocols.s3.auth.payload import HEADER, UNSIGNED_PAYLOAD, ChunkedPayload, parse_content_sha256
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EXPIRES_S_MAX,
@@ -54,7 +54,7 @@ def is_presigned(parameters: Mapping[str, str]) -> bool:
     return not _PRESIGNED_INDICATORS.isdisjoint(map(str.lower, parameters))
 
 
-def parse_presigned(
+def parse_presigned_signature(
     request: Request,
     parameters: Mapping[str, str],
     services: tuple[str, ...] = S3_SERVICES,
@@ -72,7 +72,7 @@ def parse_presigned(
         )
     if parameters["X-Amz-Algorithm"] != ALGORITHM:
         raise Refused(_CODE, f'X-Amz-Algorithm only supports "{ALGORITHM}"')
-    expires_s = _parse_expires(parameters["X-Amz-Expires"])
+    expires_s = _parse_expires_parameter(parameters["X-Amz-Expires"])
     timestamp = parameters["X-Amz-Date"]
     signed_at = parse_timestamp(timestamp)
     if signed_at is None:
@@ -83,8 +83,8 @@ def parse_presigned(
     check_scope_date(scope, timestamp, _CODE, _CREDENTIAL_ERROR_PREFIX)
     in_query = {name.lower(): value for name, value in parameters.items()}.get(HEADER)
     payload_hash = in_query or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
-    payload = parse_payload(payload_hash)
-    if isinstance(payload, Chunked):
+    payload = parse_content_sha256(payload_hash)
+    if isinstance(payload, ChunkedPayload):
         raise Refused("AccessDenied", "A presigned URL cannot be used with a body in aws-chunked framing.")
     signed_headers = parse_signed_headers(
         parameters["X-Amz-SignedHeaders"], _CODE, "Error parsing the X-Amz-SignedHeaders parameter; "
@@ -103,7 +103,7 @@ def parse_presigned(
     )
 
 
-def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
+def check_presigned_url_lifetime(signed_at: float, expires_s: int, now: float) -> None:
     """Check that a presigned URL is valid at the time `now`.
 
     Raises Refused (AccessDenied) if the URL has expired, or if it was signed more than SKEW_S_MAX seconds in the
@@ -119,17 +119,17 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
         )
 
 
-def merge_hoisted_headers(request: Request) -> dict[str, str]:
+def merge_query_headers(request: Request) -> dict[str, str]:
     """Return the request's headers, merged with the headers that its presigned URL contains as query parameters.
 
     A conditional header in the URL overrides a real header, which anyone who has the URL could add without signing it.
     A real x-amz-* header overrides the URL, because Signature Version 2 then covers only the header.
     """
-    hoisted = hoisted_headers(request)
+    hoisted = headers_in_presigned_query(request)
     return {**hoisted, **request.headers, **{name: hoisted[name] for name in hoisted.keys() & CONDITION_HEADERS}}
 
 
-def hoisted_headers(request: Request) -> dict[str, str]:
+def headers_in_presigned_query(request: Request) -> dict[str, str]:
     """Return the headers that a presigned URL contains as query parameters. Names are compared case-insensitively.
 
     SDKs move ("hoist") all x-amz-* headers into the query, so that the user of the URL need not send them. Some SDKs
@@ -139,7 +139,7 @@ def hoisted_headers(request: Request) -> dict[str, str]:
     is_v4 = is_presigned(parameters)
     if not is_v4 and not signature_v2.is_presigned(parameters):
         return {}
-    found = signature_v2.hoisted_headers(parameters)
+    found = signature_v2.amz_headers_in_query(parameters)
     found |= {name.lower(): value for name, value in parameters.items() if name.lower() in CONDITION_HEADERS}
     ignored = (_SIGNATURE_PARAMETERS if is_v4 else frozenset()) | (
         _empty_body_checksum_headers(found) if request.method == "PUT" else frozenset()
@@ -157,7 +157,7 @@ def _empty_body_checksum_headers(hoisted: Mapping[str, str]) -> frozenset[str]:
     return frozenset({_SDK_ALGORITHM, *names})
 
 
-def _parse_expires(text: str) -> int:
+def _parse_expires_parameter(text: str) -> int:
     if not _NUMBER.fullmatch(text):
         raise Refused(_CODE, "X-Amz-Expires should be a number")
     expires_s = int(text)

@@ -32,14 +32,14 @@ def possible_requests_before_proxy(request: Request, signed: Sequence[str]) -> I
             yield replace(request, headers=headers)
 
 
-def proxy_hint(request: Request, signed: Sequence[str]) -> str:
+def proxy_hint_for_signature_error(request: Request, signed: Sequence[str]) -> str:
     """Return a sentence to append to the SignatureDoesNotMatch message if a proxy may be the cause, otherwise ''."""
     if missing := [name for name in signed if name not in request.headers]:
         return (
             " These signed headers are missing from the request, perhaps because a proxy removed them: "
             f"{', '.join(missing)[:200]}."
         )
-    if not _is_forwarded(request):
+    if not _is_forwarded_by_proxy(request):
         return ""
     host, names = request.headers.get("host", "")[:200], ", ".join(signed)[:200]
     return (
@@ -53,11 +53,11 @@ def _possible_header_values(request: Request, name: str) -> list[str]:
     headers, previous = request.headers, _COMMON_ORIGINAL_VALUES.get(name, ())
     if name == "content-length" and request.length == 0:  # Caddy and Traefik drop this header from a GET or a DELETE
         previous = ("0",)
-    elif name == "host" and _is_forwarded(request):
+    elif name == "host" and _is_forwarded_by_proxy(request):
         host, port = host_name(headers.get(name, "")), headers.get("x-forwarded-port", "")
         previous = (host, *(f"{host}:{one}" for one in (port, "443", "80") if one.isdecimal()))
     return [*dict.fromkeys((headers[name], *previous) if name in headers else previous)]
 
 
-def _is_forwarded(request: Request) -> bool:
+def _is_forwarded_by_proxy(request: Request) -> bool:
     return not request.headers.keys().isdisjoint((*CLIENT_HEADERS, "x-forwarded-port", "x-forwarded-proto"))

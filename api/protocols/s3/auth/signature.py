@@ -23,19 +23,19 @@ from api.protocols.s3.auth import signature_v2
 from api.protocols.s3.auth.canonical_request import canonical_requests
 from api.protocols.s3.auth.claims import Claim, ClaimV2, ClaimV4
 from api.protocols.s3.auth.payload import HEADER as PAYLOAD_HEADER
-from api.protocols.s3.auth.payload import UNSIGNED_PAYLOAD, Chunked, Payload, parse_payload
-from api.protocols.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
-from api.protocols.s3.auth.proxied import possible_requests_before_proxy, proxy_hint
+from api.protocols.s3.auth.payload import UNSIGNED_PAYLOAD, ChunkedPayload, Payload, parse_content_sha256
+from api.protocols.s3.auth.presigned import check_presigned_url_lifetime, is_presigned, parse_presigned_signature
+from api.protocols.s3.auth.proxied import possible_requests_before_proxy, proxy_hint_for_signature_error
 from api.protocols.s3.auth.signing_key import (
     ALGORITHM,
     EMPTY_SHA256,
     S3_SERVICES,
     TOKEN,
-    ChunkKey,
+    ChunkSigningKey,
     Scope,
     SigningKeyCache,
+    check_clock_skew,
     check_scope_date,
-    check_skew,
     compute_signature,
     derive_signing_key,
     format_timestamp,
@@ -67,7 +67,7 @@ class VerifiedSignature(msgspec.Struct, frozen=True):
 
     access_key: str
     payload: Payload
-    chunk_key: ChunkKey | None
+    chunk_key: ChunkSigningKey | None
 
 
 def is_signed(authorization: str, query: bytes) -> bool:
@@ -105,17 +105,17 @@ def parse(
     if authorization:
         scheme, _, rest = authorization.partition(" ")
         if scheme == ALGORITHM:
-            claim: Claim = _parse_v4(request, rest, services, like_minio)
+            claim: Claim = _parse_v4_signature(request, rest, services, like_minio)
         else:
-            claim = _parse_v2(request, scheme, rest, v2=v2)
+            claim = _parse_v2_signature(request, scheme, rest, v2=v2)
         token = session_token(request.headers, parameters) if parameters else request.headers.get(TOKEN, "")
     elif in_v4:
-        claim = parse_presigned(request, parameters, services, like_minio=like_minio)
+        claim = parse_presigned_signature(request, parameters, services, like_minio=like_minio)
         token = session_token(parameters, request.headers)
     elif in_v2:
         if not v2:
             raise unsupported_mechanism_error()
-        claim = signature_v2.parse_presigned(request, parameters)
+        claim = signature_v2.parse_presigned_signature(request, parameters)
         token = session_token(parameters, request.headers)
     else:
         return None
@@ -133,21 +133,21 @@ def verify(
     if isinstance(claim, ClaimV2):
         signature_v2.verify(claim, request, secret, now, virtual_bucket)
         return VerifiedSignature(claim.access_key, claim.payload, None)
-    key, chunk_key = _verify_v4(claim, request, secret, now), None
-    if isinstance(claim.payload, Chunked) and claim.payload.signed:
-        chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
+    key, chunk_key = _verify_v4_signature(claim, request, secret, now), None
+    if isinstance(claim.payload, ChunkedPayload) and claim.payload.signed:
+        chunk_key = ChunkSigningKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
     return VerifiedSignature(claim.access_key, claim.payload, chunk_key)
 
 
-def _parse_v2(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
+def _parse_v2_signature(request: Request, scheme: str, rest: str, *, v2: bool) -> Claim:
     if scheme == "AWS" and v2:
-        return signature_v2.parse_header(request, rest)
+        return signature_v2.parse_authorization_header(request, rest)
     if scheme in ("AWS", "AWS4-ECDSA-P256-SHA256"):
         raise unsupported_mechanism_error()
     raise Refused("InvalidArgument", "Unsupported Authorization Type", detail={"ArgumentName": "Authorization"})
 
 
-def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio: bool) -> ClaimV4:
+def _parse_v4_signature(request: Request, text: str, services: tuple[str, ...], like_minio: bool) -> ClaimV4:
     headers = request.headers
     before, name, after = text.rpartition("Signature=")
     provided, comma, others = after.partition(",")
@@ -160,7 +160,7 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...], like_minio
     if payload_hash is None:
         raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
     names = parse_signed_headers(signed_headers, _CODE, _MALFORMED)
-    payload = parse_payload(payload_hash or UNSIGNED_PAYLOAD if like_minio else payload_hash)
+    payload = parse_content_sha256(payload_hash or UNSIGNED_PAYLOAD if like_minio else payload_hash)
     return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, payload)
 
 
@@ -195,12 +195,12 @@ def _missing_components_error() -> Refused:
     return Refused(_CODE, message)
 
 
-def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
+def _verify_v4_signature(claim: ClaimV4, request: Request, secret: str, now: float) -> bytes:
     """Verify a Signature Version 4, and return the signing key."""
     if claim.expires_s is None:
-        check_skew(claim.signed_at, claim.timestamp, now)
+        check_clock_skew(claim.signed_at, claim.timestamp, now)
     else:
-        check_lifetime(claim.signed_at, claim.expires_s, now)
+        check_presigned_url_lifetime(claim.signed_at, claim.expires_s, now)
     if names := _unsigned_headers(claim.signed_headers, *request.headers):
         _check_unsigned_headers(claim, request.headers, names)
     cached = _keys.cached(secret, claim.scope)
@@ -219,7 +219,7 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
                 claim.signature, compute_signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))
             ):
                 return key
-    hint = proxy_hint(request, claim.signed_headers)
+    hint = proxy_hint_for_signature_error(request, claim.signed_headers)
     to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
     raise signature_mismatch_error(claim.access_key, claim.signature, to_sign, canonicals[0], hint)
 

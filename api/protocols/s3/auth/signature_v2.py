@@ -12,11 +12,11 @@ import hmac
 import re
 from collections.abc import Mapping
 
-from api.protocols.s3.auth.canonical_request import encode_as_sent
+from api.protocols.s3.auth.canonical_request import path_or_query_as_sent
 from api.protocols.s3.auth.claims import ClaimV2
-from api.protocols.s3.auth.payload import Chunked, Payload, parse_payload_header
+from api.protocols.s3.auth.payload import ChunkedPayload, Payload, parse_payload_header
 from api.protocols.s3.auth.signing_key import (
-    check_skew,
+    check_clock_skew,
     format_error_time,
     missing_date_error,
     parse_time,
@@ -126,7 +126,7 @@ def sign(secret: str, to_sign: str) -> str:
     return base64.b64encode(hmac.digest(secret.encode(), to_sign.encode(), "sha1")).decode()
 
 
-def parse_header(request: Request, text: str) -> ClaimV2:
+def parse_authorization_header(request: Request, text: str) -> ClaimV2:
     """Parse `Authorization: AWS KEY:SIGNATURE`. Raises Refused (InvalidArgument, AccessDenied)."""
     access_key, _, signature = text.strip().rpartition(":")
     if not access_key or not signature:
@@ -138,7 +138,7 @@ def parse_header(request: Request, text: str) -> ClaimV2:
     return ClaimV2(access_key, signature, _parse_unchunked_payload(request))
 
 
-def parse_presigned(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
+def parse_presigned_signature(request: Request, parameters: Mapping[str, str]) -> ClaimV2:
     """Parse the signature in a query. Raises Refused (AccessDenied)."""
     if any(not parameters.get(name) for name in _QUERY):
         raise Refused(
@@ -158,7 +158,7 @@ def verify(claim: ClaimV2, request: Request, secret: str, now: float, virtual_bu
     Raises Refused: SignatureDoesNotMatch; RequestTimeTooSkewed or AccessDenied if the time is wrong, missing or
     expired; InvalidRequest for a query parameter that the signature cannot cover.
     """
-    _check_time(claim, request, now)
+    _check_expiry_or_clock_skew(claim, request, now)
     strings = strings_to_sign(claim, request, virtual_bucket)
     if not any(signatures_equal(claim.signature, sign(secret, to_sign)) for to_sign in strings):
         raise signature_mismatch_error(claim.access_key, claim.signature, strings[0])
@@ -179,11 +179,11 @@ def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None
         date = "" if "x-amz-date" in headers else headers.get("date", "")
     lines = [request.method, headers.get("content-md5", ""), headers.get("content-type", ""), date]
     parameters = parse_query(request.query)
-    hoisted = {} if claim.expires_at is None else hoisted_headers(parameters)
+    hoisted = {} if claim.expires_at is None else amz_headers_in_query(parameters)
     amz = {**hoisted, **{name: value for name, value in headers.items() if name.startswith("x-amz-")}}
     lines += [f"{name}:{value.strip()}" for name, value in sorted(amz.items())]
     covered = _signed_parameters({name: value for name, value in parameters.items() if name.lower() not in hoisted})
-    written = {item[:-1] for item in encode_as_sent(request.query).split("&") if item.endswith("=")}
+    written = {item[:-1] for item in path_or_query_as_sent(request.query).split("&") if item.endswith("=")}
     forms = [
         "&".join([f"{name}={value}" if value or name in with_equals else name for name, value in covered])
         for with_equals in (set[str](), written)
@@ -198,13 +198,13 @@ def strings_to_sign(claim: ClaimV2, request: Request, virtual_bucket: str | None
 
 
 def _canonical_resources(request: Request, virtual_bucket: str | None) -> tuple[str, ...]:
-    path = encode_as_sent(request.path)
+    path = path_or_query_as_sent(request.path)
     if virtual_bucket is not None:
         return (f"/{virtual_bucket}{path}",)
     return (path,) if "/" in path[1:] else (path, f"{path}/")
 
 
-def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
+def amz_headers_in_query(parameters: Mapping[str, str]) -> dict[str, str]:
     """Return the x-amz-* query parameters of a presigned URL, which stand for headers.
 
     Raises Refused (InvalidArgument) for a value that is not allowed in a header.
@@ -242,7 +242,7 @@ def _unsigned_parameter_error(name: str) -> Refused:
     )
 
 
-def _check_time(claim: ClaimV2, request: Request, now: float) -> None:
+def _check_expiry_or_clock_skew(claim: ClaimV2, request: Request, now: float) -> None:
     if claim.expires_at is not None:
         if now > claim.expires_at:
             detail = {"Expires": format_error_time(claim.expires_at), "ServerTime": format_error_time(now)}
@@ -252,11 +252,11 @@ def _check_time(claim: ClaimV2, request: Request, now: float) -> None:
     signed_at = parse_time(sent)
     if signed_at is None:
         raise missing_date_error()
-    check_skew(signed_at, sent, now)
+    check_clock_skew(signed_at, sent, now)
 
 
 def _parse_unchunked_payload(request: Request) -> Payload:
     payload = parse_payload_header(request.headers)
-    if isinstance(payload, Chunked):
+    if isinstance(payload, ChunkedPayload):
         raise Refused("AccessDenied", "Signature Version 2 cannot be used with a body in aws-chunked framing.")
     return payload

@@ -13,8 +13,8 @@ from typing import Protocol
 import msgspec
 
 from api.protocols.s3.auth.aws_chunked import ChunkedDecoder
-from api.protocols.s3.auth.payload import Chunked, HashedPayload, Payload
-from api.protocols.s3.auth.signing_key import ChunkKey, new_sha256
+from api.protocols.s3.auth.payload import ChunkedPayload, HashedPayload, Payload
+from api.protocols.s3.auth.signing_key import ChunkSigningKey, new_sha256
 from api.protocols.s3.protocol.checksums import HEADERS, multiple_checksums_error
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.runtime.http.messages import Request, RequestBody
@@ -84,7 +84,7 @@ class Body(msgspec.Struct):
         """The trailers by lower-case name; empty before the iteration has ended."""
         return MappingProxyType(self._decoder.trailers if self._is_whole else {})
 
-    def skip_hash(self) -> None:
+    def skip_sha256_verification(self) -> None:
         """Turn off SHA-256 verification of this body. The caller must hash it, and compare the result with `sha256`
         before it commits."""
         assert self._packets is None, "hashing can only be turned off before the body is read"
@@ -115,14 +115,14 @@ class Body(msgspec.Struct):
         return self._pieces.pop()
 
 
-def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) -> Body:
+def open_body(request: Request, payload: Payload, chunk_key: ChunkSigningKey | None) -> Body:
     """Return a stream that decodes and verifies the body of a request.
 
     Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest or MalformedTrailerError for invalid framing
     headers, and AccessDenied for signed chunks in an unsigned request.
     """
     announced = _parse_announced_trailers(request.headers, payload) if "x-amz-trailer" in request.headers else ()
-    if not isinstance(payload, Chunked):
+    if not isinstance(payload, ChunkedPayload):
         sha256 = payload.sha256 if isinstance(payload, HashedPayload) else None
         return Body(request.body, PlainBodyDecoder(sha256), request.length, sha256, announced)
     if payload.signed and chunk_key is None:
@@ -152,7 +152,7 @@ def _parse_announced_trailers(headers: Mapping[str, str], payload: Payload) -> t
         raise Refused("InvalidRequest", "The value specified in the x-amz-trailer header is not supported")
     if len(names) > 1:
         raise multiple_checksums_error()
-    if not isinstance(payload, Chunked) or not payload.trailer:
+    if not isinstance(payload, ChunkedPayload) or not payload.trailer:
         raise Refused(
             "MalformedTrailerError",
             "x-amz-trailer announces a trailer, so x-amz-content-sha256 must end in -TRAILER",

@@ -52,12 +52,12 @@ def sign_headers(
     timestamp = format_timestamp(now)
     scope = Scope(timestamp[:8], region, service)
     covered = {**headers, "x-amz-date": timestamp}
-    made = _sign(key, timestamp, scope, method, target, covered, headers["x-amz-content-sha256"])
+    made = _compute_request_signature(key, timestamp, scope, method, target, covered, headers["x-amz-content-sha256"])
     fields = f"Credential={key.access_key}/{scope}, SignedHeaders={';'.join(sorted(covered))}, Signature={made}"
     return {"x-amz-date": timestamp, "authorization": f"{ALGORITHM} {fields}"}
 
 
-def presign(
+def build_presigned_query(
     key: Key, method: str, host: str, path: str, parameters: Mapping[str, str], now: float, expires_s: int
 ) -> str:
     """Return the query string of a presigned S3 URL: `parameters`, and a signature that is valid from the Unix time
@@ -72,11 +72,13 @@ def presign(
         "X-Amz-SignedHeaders": "host",
     }
     query = urlencode(sorted({**claim, **parameters}.items()), quote_via=quote)
-    made = _sign(key, timestamp, scope, method, f"{path}?{query}", {"host": host}, "UNSIGNED-PAYLOAD")
+    made = _compute_request_signature(
+        key, timestamp, scope, method, f"{path}?{query}", {"host": host}, "UNSIGNED-PAYLOAD"
+    )
     return f"{query}&X-Amz-Signature={made}"
 
 
-def _sign(
+def _compute_request_signature(
     key: Key, timestamp: str, scope: Scope, method: str, target: str, headers: Mapping[str, str], payload_hash: str
 ) -> str:
     path, _, query = target.partition("?")

@@ -56,7 +56,7 @@ _scope_text = lru_cache(maxsize=32)(Scope.__str__)
 
 
 @record
-class ChunkKey:
+class ChunkSigningKey:
     """The signing key and context for verifying the chunk signatures of a body. `seed` is the signature of the
     request's headers, which the signature of the first chunk covers."""
 
@@ -255,7 +255,7 @@ def format_error_time(seconds: float) -> str:
     return datetime.fromtimestamp(min(max(seconds, 0), 253402300799), UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
-def check_skew(signed_at: float, sent: str, now: float) -> None:
+def check_clock_skew(signed_at: float, sent: str, now: float) -> None:
     """Check that the request time is within SKEW_S_MAX seconds of `now`. Raises Refused (RequestTimeTooSkewed)
     otherwise.
 

@@ -26,8 +26,8 @@ from api.protocols.s3.permissions.originals import ImportHeaderAuthorizer
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import parse_document, read_body, read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
-from api.protocols.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
+from api.protocols.s3.protocol.unsupported_headers import FORCE_CREATE, not_implemented_error
 from api.runtime.http.messages import Response
 from api.runtime.http.tags import BUCKET_TAGS_MAX
 from api.runtime.http.timestamps import iso_time_in_seconds
@@ -53,7 +53,7 @@ class BucketHandlers:
     regions: Regions
     originals: ImportHeaderAuthorizer
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         return {
             "ListBuckets": self.list,
             "CreateBucket": self.create,
@@ -86,7 +86,12 @@ class BucketHandlers:
             return map(
                 and_,
                 in_region,
-                map(any, await authorizer.allows_for_buckets(page, _BUCKET_ACCESS_ACTIONS, call, request.context)),
+                map(
+                    any,
+                    await authorizer.check_access_to_listed_buckets(
+                        page, _BUCKET_ACCESS_ACTIONS, call, request.context
+                    ),
+                ),
             )
 
         found, after = await self.buckets.list_visible(
@@ -121,10 +126,10 @@ class BucketHandlers:
         """
         body = await read_body(request)
         constraint, tags = (
-            _parse_create_configuration(parse_document(request, body, _CREATE_BUCKET_ROOT)) if body else ("", {})
+            _parse_create_bucket_body(parse_document(request, body, _CREATE_BUCKET_ROOT)) if body else ("", {})
         )
         access = await self.new_buckets.authorize(request, constraint, tags)
-        region = self.regions.parse_constraint(constraint)
+        region = self.regions.parse_location_constraint(constraint)
         try:
             await self.buckets.create(
                 request.bucket, request.call, region=region, settings=access.settings, lock=access.lock
@@ -172,13 +177,13 @@ class BucketHandlers:
         if (bucket.snapshot or bucket.history_ms) and request.bucket == bucket.name:
             headers.append((HAS_HISTORY_HEADER, "true"))
         if KEEPS_ORIGINALS in request.headers:
-            headers.append((KEEPS_ORIGINALS, await self.originals.support_status(request)))
+            headers.append((KEEPS_ORIGINALS, await self.originals.version_import_support(request)))
         return empty_response(self.regions.region_header(bucket), *headers)
 
     async def delete(self, request: S3Request) -> Response:
         """Handle DeleteBucket: delete a bucket that has no objects, and abort its multipart uploads."""
         await self.buckets.delete(request.bucket, request.call, with_uploads=True)
-        return no_content()
+        return no_content_response()
 
     async def get_location(self, request: S3Request) -> Response:
         """Handle GetBucketLocation: return the bucket's region, which is empty for `us-east-1`."""
@@ -204,29 +209,29 @@ class BucketHandlers:
         """
         document = await read_document(request, "VersioningConfiguration")
         if document.find("ExcludedPrefixes") is not None or document.value("ExcludeFolders") not in (None, "false"):
-            raise not_implemented("excluding prefixes or folders from versioning (a MinIO extension)")
-        xml.check_children(document, "ExcludeFolders", "Status", "MfaDelete")
+            raise not_implemented_error("excluding prefixes or folders from versioning (a MinIO extension)")
+        xml.check_child_names(document, "ExcludeFolders", "Status", "MfaDelete")
         mfa, status = xml.optional_child(document, "MfaDelete"), xml.optional_child(document, "Status")
         if mfa is not None and mfa.text != "Disabled":
             if mfa.text != "Enabled":
-                raise xml.malformed(f"MfaDelete must be Enabled or Disabled, not {mfa.text[:40]!r}")
+                raise xml.malformed_error(f"MfaDelete must be Enabled or Disabled, not {mfa.text[:40]!r}")
             raise Refused("InvalidRequest", "MFA delete is not supported; MfaDelete can only be Disabled")
         if status is None:
             message = "The Versioning element must be specified: set Status to Enabled or Suspended"
             raise Refused("IllegalVersioningConfigurationException", message)
         if status.text not in ("Enabled", "Suspended"):
-            raise xml.malformed(f"Status must be Enabled or Suspended, not {status.text[:40]!r}")
+            raise xml.malformed_error(f"Status must be Enabled or Suspended, not {status.text[:40]!r}")
         await self.buckets.set_versioning(
             request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
         )
         return empty_response()
 
 
-def _parse_create_configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
+def _parse_create_bucket_body(configuration: xml.Node) -> tuple[str, dict[str, str]]:
     """Parse a CreateBucketConfiguration, and return its LocationConstraint ('' if absent) and its tags."""
-    xml.check_children(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
+    xml.check_child_names(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
     if xml.optional_child(configuration, "Location") or xml.optional_child(configuration, "Bucket"):
-        raise not_implemented("a directory bucket")
+        raise not_implemented_error("a directory bucket")
     tags = xml.optional_child(configuration, "Tags")
     constraint = xml.optional_child(configuration, "LocationConstraint")
     region = "" if constraint is None else constraint.text

@@ -15,7 +15,7 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.protocols.s3.protocol.xml_setting import XmlSetting
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
@@ -27,7 +27,7 @@ class ConfigurationHandlers:
 
     buckets: Buckets
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name. Each bucket setting handles the operations that have its
         query parameter."""
         table: dict[str, Handler] = {
@@ -44,11 +44,11 @@ class ConfigurationHandlers:
         bucket, call = request.bucket, request.call
         if request.operation.method == "DELETE":
             await setting.stored.put(self.buckets, bucket, None, call)
-            return no_content()
+            return no_content_response()
         if request.operation.method == "PUT":
             document = await read_document(request, setting.root, bytes_max=setting.bytes_max)
             await setting.stored.put(self.buckets, bucket, setting.parse(document), call)
-            return no_content() if setting.put_status == 204 and not request.like_minio else empty_response()
+            return no_content_response() if setting.put_status == 204 and not request.like_minio else empty_response()
         value = await setting.stored.get(self.buckets, bucket, call) or setting.default
         if value is None:
             raise Refused(setting.absent_code, setting.absent_message, detail={"bucket": bucket})
@@ -62,7 +62,7 @@ class ConfigurationHandlers:
         await self.buckets.find(request.bucket, request.call)
         operation = request.operation
         if operation.method == "DELETE":
-            return no_content()
+            return no_content_response()
         if operation.none in operation.errors:
             what = operation.name.removeprefix("Get")
             detail = {"bucket": request.bucket}

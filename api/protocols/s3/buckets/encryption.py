@@ -9,7 +9,7 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 from metaraft.protocol.encryption import BucketEncryption
@@ -26,7 +26,7 @@ class EncryptionHandlers:
     buckets: Buckets
     rewrites: Rewrites
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {"GetBucketEncryption": self.get, "PutBucketEncryption": self.put, "DeleteBucketEncryption": self.delete}
 
@@ -45,18 +45,18 @@ class EncryptionHandlers:
 
     async def delete(self, request: S3Request) -> Response:
         await self.buckets.set_encryption(request.bucket, None, request.call)
-        return no_content()
+        return no_content_response()
 
 
 def _parse_configuration(document: xml.Node) -> BucketEncryption:
-    xml.check_children(document, "Rule")
+    xml.check_child_names(document, "Rule")
     rule = xml.required_child(document, "Rule")
-    xml.check_children(rule, _DEFAULT, "BucketKeyEnabled", _BLOCKED)
+    xml.check_child_names(rule, _DEFAULT, "BucketKeyEnabled", _BLOCKED)
     if all(rule.find(name) is None for name in (_DEFAULT, "BucketKeyEnabled", _BLOCKED)):
-        raise xml.malformed("the Rule element is empty")
+        raise xml.malformed_error("the Rule element is empty")
     flag = xml.optional_child(rule, "BucketKeyEnabled")
     if flag is not None and flag.text not in ("true", "false"):
-        raise xml.malformed(f"BucketKeyEnabled must be true or false, not {flag.text[:40]!r}")
+        raise xml.malformed_error(f"BucketKeyEnabled must be true or false, not {flag.text[:40]!r}")
     bucket_key, blocks = (
         flag is not None and flag.text == "true",
         _parse_blocks_customer_keys(xml.optional_child(rule, _BLOCKED)),
@@ -64,10 +64,10 @@ def _parse_configuration(document: xml.Node) -> BucketEncryption:
     default = xml.optional_child(rule, _DEFAULT)
     if default is None:
         return BucketEncryption(None, "", bucket_key, blocks)
-    xml.check_children(default, "SSEAlgorithm", "KMSMasterKeyID")
+    xml.check_child_names(default, "SSEAlgorithm", "KMSMasterKeyID")
     algorithm, key_id = xml.required_child(default, "SSEAlgorithm").text, default.value("KMSMasterKeyID") or ""
     if not algorithm.startswith("aws:kms") and algorithm != "AES256":
-        raise xml.malformed(f"SSEAlgorithm must be AES256 or aws:kms, not {algorithm[:40]!r}")
+        raise xml.malformed_error(f"SSEAlgorithm must be AES256 or aws:kms, not {algorithm[:40]!r}")
     if parse_algorithm(algorithm) == "kms":
         return BucketEncryption("kms", key_id, bucket_key, blocks)
     if key_id:
@@ -79,10 +79,10 @@ def _parse_configuration(document: xml.Node) -> BucketEncryption:
 def _parse_blocks_customer_keys(blocked: xml.Node | None) -> bool | None:
     if blocked is None:
         return None
-    xml.check_children(blocked, "EncryptionType")
+    xml.check_child_names(blocked, "EncryptionType")
     types = {node.text for node in blocked.all("EncryptionType")}
     if types not in (set(), {"NONE"}, {"SSE-C"}):
-        raise xml.malformed("EncryptionType must be either SSE-C or NONE")
+        raise xml.malformed_error("EncryptionType must be either SSE-C or NONE")
     return "SSE-C" in types if types else None
 
 

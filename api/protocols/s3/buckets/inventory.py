@@ -9,7 +9,7 @@ from api.protocols.s3.formats.inventory import LIST_ROOT, ROOT, configuration_el
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import no_content, xml_response
+from api.protocols.s3.protocol.responses import no_content_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.inventory import Inventory
@@ -21,7 +21,7 @@ class InventoryHandlers:
 
     inventories: Inventories
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketInventoryConfiguration": self._get,
@@ -46,11 +46,11 @@ class InventoryHandlers:
             CallWithContext(request.call, request.context),
         )
         await self.inventories.put(request.bucket, request.query.get("id", ""), given, acting)
-        return no_content()
+        return no_content_response()
 
     async def _delete(self, request: S3Request) -> Response:
         await self.inventories.remove(request.bucket, request.query.get("id", ""), request.call)
-        return no_content()
+        return no_content_response()
 
     async def _list(self, request: S3Request) -> Response:
         """Handle ListBucketInventoryConfigurations. The response is never truncated, because all inventories fit on one

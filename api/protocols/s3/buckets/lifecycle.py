@@ -7,7 +7,7 @@ from api.core.operations.lifecycles import Lifecycles
 from api.protocols.s3.formats.lifecycle import MINIMUM_SIZE, ROOT, parse_configuration, write_configuration
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 
@@ -19,7 +19,7 @@ class LifecycleHandlers:
 
     lifecycles: Lifecycles
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketLifecycleConfiguration": self._get,
@@ -43,4 +43,4 @@ class LifecycleHandlers:
 
     async def _delete(self, request: S3Request) -> Response:
         await self.lifecycles.put(request.bucket, None, request.call)
-        return no_content()
+        return no_content_response()

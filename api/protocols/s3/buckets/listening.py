@@ -21,7 +21,7 @@ from api.core.access.call import Call
 from api.core.access.principal import Context
 from api.core.events.changed_versions import read_changed_version
 from api.core.events.notifications.rules import invalid_rule_error, is_known_event, wildcard_filter
-from api.core.events.records import EventSource, change_kinds_of, event_record, minio_metadata
+from api.core.events.records import EventSource, change_kinds_of_event_types, event_record, minio_metadata
 from api.core.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION
 from api.core.operations.operations import Operations
 from api.protocols.s3.auth.authentication import SignatureAuthentication
@@ -46,12 +46,12 @@ _PING = b'{"Records":null}\n'
 _HEADERS = (("content-type", "text/event-stream"), ("cache-control", "no-cache"), ("x-accel-buffering", "no"))
 
 
-def is_listen_request(request: Request) -> bool:
+def is_bucket_event_stream_request(request: Request) -> bool:
     """Return whether a request to a bucket is a ListenBucketNotification call."""
     return request.method == "GET" and b"&events=" in b"&" + request.query
 
 
-class ListenHandler:
+class BucketEventStreamHandler:
     """The handler for ListenBucketNotification. The caller needs the permission to list the requested prefix."""
 
     def __init__(
@@ -79,11 +79,11 @@ class ListenHandler:
         Raises Refused for an invalid or unauthorized request, and Unavailable if the metadata cannot be reached.
         """
         request.notes.operation = OPERATION
-        # `authenticate_control` is used because it allows the repeated `events` parameter.
-        sender = await self._authentication.authenticate_control(request)
+        # `authenticate_s3_control_request` is used because it allows the repeated `events` parameter.
+        sender = await self._authentication.authenticate_s3_control_request(request)
         pairs = parse_qsl(request.query.decode("latin-1"))
         events = [value for key, value in pairs if key == "events"]
-        kinds = change_kinds_of(events)
+        kinds = change_kinds_of_event_types(events)
         start, end = dict(pairs).get("prefix", ""), dict(pairs).get("suffix", "")
         prefix, matches = start.partition("*")[0], wildcard_filter(start, end)
         call = Call(sender.principal, request.deadline, request.request_id, notes=request.notes)

@@ -57,7 +57,7 @@ class ListingHandlers:
     regions: Regions
     authorizer: Authorizer
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         return {
             "ListObjects": self.list_objects_v1,
             "ListObjectsV2": self.list_objects_v2,

@@ -31,7 +31,7 @@ class NotificationHandlers:
 
     notifications: BucketNotifications
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {"GetBucketNotificationConfiguration": self._get, "PutBucketNotificationConfiguration": self._put}
 
@@ -54,10 +54,10 @@ def _parse_rules(document: xml.Node) -> Iterator[Rule]:
             "NotImplemented",
             "EventBridge is not supported; specify a notification target in a QueueConfiguration instead",
         )
-    xml.check_children(document, *_SERVICES)
+    xml.check_child_names(document, *_SERVICES)
     for node in document.children:
         service = _SERVICES[node.name]
-        xml.check_children(node, "Id", service, "Event", "Filter")
+        xml.check_child_names(node, "Id", service, "Event", "Filter")
         arn = xml.required_child(node, service).text.strip()
         target = target_name_from_arn(arn) if len(arn) <= _ARN_CHARACTERS_MAX else None
         if target is None:
@@ -68,7 +68,7 @@ def _parse_rules(document: xml.Node) -> Iterator[Rule]:
             )
         events = tuple(event.text.strip() for event in node.all("Event"))
         if not events:
-            raise xml.malformed(f"{node.name} must have an Event")
+            raise xml.malformed_error(f"{node.name} must have an Event")
         given = xml.optional_child(node, "Id")
         # A generated notification rule id has the same format as in S3.
         rule_id = given.text if given and given.text else b64encode(str(uuid.uuid4()).encode()).decode()
@@ -78,11 +78,11 @@ def _parse_rules(document: xml.Node) -> Iterator[Rule]:
 def _parse_filters(node: xml.Node | None) -> Iterator[tuple[str, str]]:
     if node is None:
         return
-    xml.check_children(node, "S3Key")
+    xml.check_child_names(node, "S3Key")
     key = xml.optional_child(node, "S3Key") or xml.Node("S3Key")
-    xml.check_children(key, "FilterRule")
+    xml.check_child_names(key, "FilterRule")
     for rule in key.children:
-        xml.check_children(rule, "Name", "Value")
+        xml.check_child_names(rule, "Name", "Value")
         yield xml.required_child(rule, "Name").text.strip(), xml.required_child(rule, "Value").text
 
 

@@ -7,7 +7,7 @@ from api.core.operations.replications import Replications
 from api.protocols.s3.formats.replication import ROOT, parse_configuration, write_configuration
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused, translate_refusal
 
@@ -18,7 +18,7 @@ class ReplicationHandlers:
 
     replications: Replications
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {
             "GetBucketReplication": self._get,
@@ -41,4 +41,4 @@ class ReplicationHandlers:
 
     async def _delete(self, request: S3Request) -> Response:
         await self.replications.put(request.bucket, None, request.call)
-        return no_content()
+        return no_content_response()

@@ -101,10 +101,10 @@ def parse_acl(body: bytes) -> tuple[str, RequestedAcl]:
     (MalformedACLError) if it is invalid."""
     try:
         policy = xml.parse(body, "AccessControlPolicy")
-        xml.check_children(policy, "Owner", "AccessControlList")
+        xml.check_child_names(policy, "Owner", "AccessControlList")
         owner = xml.required_child(xml.required_child(policy, "Owner"), "ID").text
         grants = xml.required_child(policy, "AccessControlList")
-        xml.check_children(grants, "Grant")
+        xml.check_child_names(grants, "Grant")
         return owner, RequestedAcl(grants=_join_and_limit_grants([_parse_grant(grant)] for grant in grants.children))
     except Refused as error:
         if error.code != "MalformedXML":
@@ -113,13 +113,13 @@ def parse_acl(body: bytes) -> tuple[str, RequestedAcl]:
 
 
 def _parse_grant(grant: xml.Node) -> UnresolvedGrant:
-    xml.check_children(grant, "Grantee", "Permission")
+    xml.check_child_names(grant, "Grantee", "Permission")
     grantee, permission = xml.required_child(grant, "Grantee"), xml.required_child(grant, "Permission").text
     kind = grantee.attributes.get("type", "")
     if kind not in _GRANTEE_ELEMENTS:
-        raise xml.malformed(f"a Grantee's type must be one of {', '.join(_GRANTEE_ELEMENTS)}, not {kind[:40]!r}")
+        raise xml.malformed_error(f"a Grantee's type must be one of {', '.join(_GRANTEE_ELEMENTS)}, not {kind[:40]!r}")
     if permission not in _PERMISSIONS:
-        raise xml.malformed(f"a Permission must be one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
+        raise xml.malformed_error(f"a Permission must be one of {', '.join(_PERMISSIONS)}, not {permission[:40]!r}")
     name = xml.required_child(grantee, _GRANTEE_ELEMENTS[kind]).text
     return UnresolvedGrant(cast(GranteeKind, kind), name, permission)
 

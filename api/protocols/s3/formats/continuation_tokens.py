@@ -21,7 +21,7 @@ _CHARACTERS_MAX = 2048
 def encode_token(marker: str) -> str:
     """Encode a listing marker as a continuation token."""
     raw = marker.encode()
-    return base64.urlsafe_b64encode(_VERSION + _digest(raw) + raw).decode().rstrip("=")
+    return base64.urlsafe_b64encode(_VERSION + _token_digest(raw) + raw).decode().rstrip("=")
 
 
 def decode_token(token: str) -> str:
@@ -32,7 +32,7 @@ def decode_token(token: str) -> str:
             raise ValueError("the continuation token is too long")
         raw = base64.b64decode(token + "=" * (-len(token) % 4), altchars=b"-_", validate=True)
         version, digest, marker = raw[:1], raw[1 : 1 + _DIGEST_BYTES], raw[1 + _DIGEST_BYTES :]
-        if version != _VERSION or digest != _digest(marker):
+        if version != _VERSION or digest != _token_digest(marker):
             raise ValueError("the continuation token has a wrong version or digest")
         return marker.decode()
     except ValueError:
@@ -40,5 +40,5 @@ def decode_token(token: str) -> str:
         raise invalid_argument("continuation-token", token, message) from None
 
 
-def _digest(raw: bytes) -> bytes:
+def _token_digest(raw: bytes) -> bytes:
     return blake3(raw, derive_key_context=_CONTEXT).digest(_DIGEST_BYTES)

@@ -175,7 +175,7 @@ def version_headers(version_id: str | None, name: str = "x-amz-version-id") -> l
     return [] if version_id is None else [(name, version_id)]
 
 
-def new_version_headers(written: WriteResult) -> list[tuple[str, str]]:
+def written_version_id_headers(written: WriteResult) -> list[tuple[str, str]]:
     """Return the version id header for a newly written version. As in S3, it is omitted while versioning is
     suspended."""
     return [] if written.version_id == "null" else version_headers(written.version_id)

@@ -25,7 +25,7 @@ def parse_configuration(document: xml.Node) -> InventoryConfiguration:
     try:
         return msgspec.convert(fields, InventoryConfiguration, strict=False)
     except msgspec.ValidationError as error:
-        raise xml.malformed(f"the inventory configuration is invalid: {str(error)[:300]}") from None
+        raise xml.malformed_error(f"the inventory configuration is invalid: {str(error)[:300]}") from None
 
 
 def configuration_elements(configuration: InventoryConfiguration) -> list[str]:

@@ -55,12 +55,12 @@ def expiration_headers(ending: ScheduledAction | None) -> list[tuple[str, str]]:
     ]
 
 
-def restore_headers(until_ms: int) -> list[tuple[str, str]]:
+def restore_expiry_headers(until_ms: int) -> list[tuple[str, str]]:
     """Return the x-amz-restore header, which states until when an archived object is readable."""
     return [("x-amz-restore", f'ongoing-request="false", expiry-date="{http_date(until_ms)}"')]
 
 
-def abort_headers(ending: ScheduledAction | None) -> list[tuple[str, str]]:
+def upload_abort_date_headers(ending: ScheduledAction | None) -> list[tuple[str, str]]:
     """Return the headers that state when a lifecycle rule will abort a multipart upload, and which rule."""
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []

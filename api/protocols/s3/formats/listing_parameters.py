@@ -68,7 +68,7 @@ def parse_list_parameters(query: Mapping[str, str], limit_name: str) -> ListPara
     return ListParameters(
         prefix=prefix,
         delimiter=parse_key_fragment(query, "delimiter"),
-        limit=parse_limit(query, limit_name),
+        limit=parse_page_size(query, limit_name),
         encoding=encoding,
         text=xml.escape if encoding is None else url_encode,
     )
@@ -79,7 +79,7 @@ def url_encode(text: str) -> str:
     return text if _SAFE.fullmatch(text) else quote(text)
 
 
-def parse_limit(query: Mapping[str, str], name: str) -> int:
+def parse_page_size(query: Mapping[str, str], name: str) -> int:
     """Parse the page size in the parameter `name`, capped at LIST_LIMIT_MAX. Raises Refused (InvalidArgument) if it is
     invalid."""
     return min(parse_integer(query, name, LIST_LIMIT_MAX), LIST_LIMIT_MAX)

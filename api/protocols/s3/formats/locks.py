@@ -9,7 +9,7 @@ from typing import cast, get_args
 
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.errors import invalid_argument
-from api.protocols.s3.protocol.unsupported_headers import not_implemented
+from api.protocols.s3.protocol.unsupported_headers import not_implemented_error
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Retention, RetentionMode
@@ -82,23 +82,23 @@ def parse_configuration(document: xml.Node) -> BucketLock:
 
     Raises Refused: MalformedXML or InvalidRetentionPeriod if it is invalid, NotImplemented for an event hold.
     """
-    xml.check_children(document, "ObjectLockEnabled", "Rule")
+    xml.check_child_names(document, "ObjectLockEnabled", "Rule")
     if xml.required_child(document, "ObjectLockEnabled").text.strip() != "Enabled":
-        raise xml.malformed("ObjectLockEnabled must be Enabled; object lock cannot be turned off")
+        raise xml.malformed_error("ObjectLockEnabled must be Enabled; object lock cannot be turned off")
     rule = xml.optional_child(document, "Rule")
     if rule is None:
         return BucketLock()
-    xml.check_children(rule, "DefaultRetention")
+    xml.check_child_names(rule, "DefaultRetention")
     node = xml.required_child(rule, "DefaultRetention")
     if node.find("DefaultEventHold") is not None:
-        raise not_implemented("an Object Lock event hold")
-    xml.check_children(node, "Mode", "Days", "Years")
+        raise not_implemented_error("an Object Lock event hold")
+    xml.check_child_names(node, "Mode", "Days", "Years")
     periods = [child for child in node.children if child.name != "Mode"]
     if len(periods) != 1:
-        raise xml.malformed("DefaultRetention must have either Days or Years")
+        raise xml.malformed_error("DefaultRetention must have either Days or Years")
     text = periods[0].text.strip()
     if not (text.isascii() and text.removeprefix("-").isdigit() and len(text) <= 10):
-        raise xml.malformed(f"{periods[0].name} {text[:40]!r} is not a number")
+        raise xml.malformed_error(f"{periods[0].name} {text[:40]!r} is not a number")
     default = DefaultRetention(_parse_retention_mode(node), **{periods[0].name.lower(): int(text)})
     if (reason := default.invalid()) is not None:
         raise Refused("InvalidRetentionPeriod", reason)
@@ -121,14 +121,14 @@ def parse_retention(document: xml.Node, now: float) -> Retention | None:
     hold.
     """
     if document.find("EventHoldDuration") is not None or any(on.text != "OFF" for on in document.all("EventHold")):
-        raise not_implemented("an Object Lock event hold")
-    xml.check_children(document, "Mode", "RetainUntilDate", "EventHold")
+        raise not_implemented_error("an Object Lock event hold")
+    xml.check_child_names(document, "Mode", "RetainUntilDate", "EventHold")
     if document.find("Mode") is None and document.find("RetainUntilDate") is None:
         return None
     mode, text = _parse_retention_mode(document), xml.required_child(document, "RetainUntilDate").text
     until_ms = parse_iso_ms(text)
     if until_ms is None:
-        raise xml.malformed(f"RetainUntilDate {text[:40]!r} is not a time in ISO 8601")
+        raise xml.malformed_error(f"RetainUntilDate {text[:40]!r} is not a time in ISO 8601")
     return build_future_retention(mode, until_ms, now, "RetainUntilDate")
 
 
@@ -141,10 +141,10 @@ def write_retention(retention: Retention) -> bytes:
 def parse_legal_hold(document: xml.Node) -> bool:
     """Parse a `LegalHold` document, and return whether the hold is on. Raises Refused (MalformedXML) if it is
     invalid."""
-    xml.check_children(document, "Status")
+    xml.check_child_names(document, "Status")
     status = xml.required_child(document, "Status").text.strip()
     if status not in _STATUS:
-        raise xml.malformed(f"Status must be ON or OFF, not {status[:40]!r}")
+        raise xml.malformed_error(f"Status must be ON or OFF, not {status[:40]!r}")
     return _STATUS[status]
 
 
@@ -156,5 +156,5 @@ def write_legal_hold(hold: bool) -> bytes:
 def _parse_retention_mode(parent: xml.Node) -> RetentionMode:
     mode = xml.required_child(parent, "Mode").text.strip()
     if mode not in _MODES:
-        raise xml.malformed(f"Mode must be GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
+        raise xml.malformed_error(f"Mode must be GOVERNANCE or COMPLIANCE, not {mode[:40]!r}")
     return cast(RetentionMode, mode)

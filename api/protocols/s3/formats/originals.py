@@ -42,13 +42,13 @@ _UNSUPPORTED_REASONS = {
 _DATE = re.compile(r"[0-9]{1,15}")
 
 
-def original_header(original: OriginalAttributes) -> dict[str, str]:
+def original_attributes_header(original: OriginalAttributes) -> dict[str, str]:
     """Return the header `x-trilith-original`, which makes an imported version keep its original id, date and ETag."""
     text = f"id={quote(original.version_id, '')}&date={original.created_ms}&etag={quote(original.etag, '')}"
     return {ORIGINAL: text + "&anew=true" * original.is_sent_again}
 
 
-def parse_original(text: str) -> OriginalAttributes:
+def parse_original_attributes(text: str) -> OriginalAttributes:
     """Parse the value of the `ORIGINAL` header. Raises Refused (InvalidArgument) if it is invalid."""
     pairs = [field.partition("=") for field in text.split("&")]  # three times as fast as `parse_qsl`
     fields = {name: unquote_plus(value) for name, _, value in pairs}

@@ -46,7 +46,7 @@ class Regions:
         region = self.configured or bucket.region
         return "" if region == US_EAST_1 else region
 
-    def parse_constraint(self, constraint: str) -> str:
+    def parse_location_constraint(self, constraint: str) -> str:
         """Return the region to store for a new bucket with this LocationConstraint, or '' if it is the default region.
 
         Raises Refused (InvalidLocationConstraint, IllegalLocationConstraintException) if the name is invalid or differs

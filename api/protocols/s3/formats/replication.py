@@ -51,13 +51,13 @@ def write_configuration(configuration: Configuration) -> bytes:
     return xml.document(ROOT, [_SHAPE.to_xml(*field) for field in msgspec.to_builtins(configuration).items()])
 
 
-def format_origin(origin: VersionOrigin) -> str:
+def format_version_origin(origin: VersionOrigin) -> str:
     """Format the origin of a replicated version (its identity in the store where it was first written) as the value of
     the `REPLICA` header."""
     return f"{origin.source}.{origin.revision}.{origin.order_ms}"
 
 
-def maybe_parse_origin(text: str) -> VersionOrigin | None:
+def maybe_parse_version_origin(text: str) -> VersionOrigin | None:
     """Parse the value of the `REPLICA` header, or return None if it is invalid."""
     found = _ORIGIN.fullmatch(text)
     return found and VersionOrigin(found[1], int(found[2]), int(found[3]))
@@ -69,4 +69,4 @@ def replication_headers(bucket: Bucket, version: Version) -> list[tuple[str, str
     headers = [] if status is None else [("x-amz-replication-status", status)]
     if status is not None and version.arrived_ms:
         headers.append((REVISION, str(version.revision)))
-    return [*headers, (REPLICA, format_origin(version.origin))] if status == "REPLICA" else headers
+    return [*headers, (REPLICA, format_version_origin(version.origin))] if status == "REPLICA" else headers

@@ -24,18 +24,20 @@ class DocumentShape:
         """Convert the children of an XML element to a dict. Raises Refused (MalformedXML) if they do not fit this
         structure."""
         if node.text.strip():
-            raise xml.malformed(f"{node.name[:80]} must contain elements, not the text {node.text.strip()[:80]!r}")
+            raise xml.malformed_error(
+                f"{node.name[:80]} must contain elements, not the text {node.text.strip()[:80]!r}"
+            )
         fields: dict[str, Any] = {}
         for child in node.children:
             value: object = child.text if child.name in _VERBATIM else child.text.strip()
             if child.children or child.name in self.groups:
                 value = self.to_dict(child)
             if child.name in self.lists.values():
-                raise xml.malformed(f"the element {child.name} is not allowed")
+                raise xml.malformed_error(f"the element {child.name} is not allowed")
             if (node.name, child.name) in self.lists:
                 fields.setdefault(self.lists[node.name, child.name], []).append(value)
             elif child.name in fields:
-                raise xml.malformed(f"{node.name[:80]} must have at most one {child.name[:80]}")
+                raise xml.malformed_error(f"{node.name[:80]} must have at most one {child.name[:80]}")
             else:
                 fields[child.name] = value
         return fields

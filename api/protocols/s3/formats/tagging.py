@@ -13,17 +13,17 @@ from cluster.errors import Refused
 def parse_tagging(document: xml.Node, *, tags_max: int) -> dict[str, str]:
     """Parse a `Tagging` document with at most `tags_max` tags. Raises Refused (MalformedXML, InvalidTag) if it is
     invalid."""
-    xml.check_children(document, "TagSet")
+    xml.check_child_names(document, "TagSet")
     return parse_tags(xml.required_child(document, "TagSet"), tags_max=tags_max)
 
 
 def parse_tags(tag_set: xml.Node, *, tags_max: int) -> dict[str, str]:
     """Parse an element with at most `tags_max` `Tag` children. Raises Refused (MalformedXML, InvalidTag) if it is
     invalid."""
-    xml.check_children(tag_set, "Tag")
+    xml.check_child_names(tag_set, "Tag")
     tags: dict[str, str] = {}
     for tag in tag_set.children:
-        xml.check_children(tag, "Key", "Value")
+        xml.check_child_names(tag, "Key", "Value")
         key, value = xml.required_child(tag, "Key").text, xml.required_child(tag, "Value").text
         if key in tags:
             raise Refused("InvalidTag", f"Cannot provide multiple Tags with the same key: {key[:80]!r}")

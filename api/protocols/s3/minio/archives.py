@@ -55,17 +55,17 @@ def decompress(data: bytearray) -> Iterator[bytes]:
     try:
         for piece in _gunzip(data) if data.startswith(_GZIP) else s2.decompress(memoryview(data)):
             size += len(piece)
-            check_size(size)
+            check_archive_size(size)
             yield piece
     except (ValueError, IndexError, zlib.error) as error:
         raise _invalid_archive_error(error) from None
 
 
-def check_size(size: int) -> None:
+def check_archive_size(size: int) -> None:
     """Check that an archive of `size` bytes is within the limit. Raises Refused (EntityTooLarge) otherwise."""
     # The compressed and the decompressed archive must fit together into the memory budget for archives, and into one
     # caller's share of that budget.
-    if size > (most := memory_budget.scaled_bytes(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
+    if size > (most := memory_budget.bytes_for_budget_share(1 / 9, ARCHIVE_BYTES_MAX, min(ARCHIVE_BYTES_MAX, 4 * MIB))):
         message = (
             f"An archive must not exceed {most} bytes, before or after decompression; split it into several archives."
         )
@@ -108,7 +108,7 @@ def read_members(tar: bytearray) -> Iterator[ArchiveMember]:
 
 
 def _read_member(tar: bytearray, at: int) -> ArchiveMember:
-    header, start = _read_header(tar, at)
+    header, start = _read_tar_header(tar, at)
     records: dict[str, str] = {}
     if header.type in (tarfile.XHDTYPE, tarfile.GNUTYPE_LONGNAME):
         if header.size > _EXTENDED_BYTES_MAX:
@@ -119,7 +119,7 @@ def _read_member(tar: bytearray, at: int) -> ArchiveMember:
             if header.type == tarfile.XHDTYPE
             else {"path": extended.rstrip(b"\0").decode()}
         )
-        header, start = _read_header(tar, _round_up_to_block(start + header.size))
+        header, start = _read_tar_header(tar, _round_up_to_block(start + header.size))
     name = records.get("path", header.name).encode().decode()  # raises for a name that is not UTF-8
     is_sparse = header.type == tarfile.GNUTYPE_SPARSE or any(key.startswith("GNU.sparse.") for key in records)
     if not (header.isfile() or header.isdir()) or is_sparse or int(records.get("size", header.size)) != header.size:
@@ -127,7 +127,7 @@ def _read_member(tar: bytearray, at: int) -> ArchiveMember:
     return ArchiveMember(name, header.isdir(), start, 0 if header.isdir() else header.size, records)
 
 
-def _read_header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
+def _read_tar_header(tar: bytearray, at: int) -> tuple[tarfile.TarInfo, int]:
     """Parse the tar header at the offset `at`, and return it with the offset of the member's content."""
     start = at + tarfile.BLOCKSIZE
     header = tarfile.TarInfo.frombuf(bytes(tar[at:start]), "utf-8", "surrogateescape")

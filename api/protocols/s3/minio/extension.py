@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.unsupported_headers import not_implemented
+from api.protocols.s3.protocol.unsupported_headers import not_implemented_error
 from api.runtime.http.conditions import CONDITION_HEADERS
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
@@ -28,4 +28,4 @@ def check_extension_allowed(request: S3Request, header: str) -> None:
         )
     require_signed_headers(request, header)
     if any(name in CONDITION_HEADERS or name.startswith("x-amz-if-") for name in request.headers):
-        raise not_implemented(f"a conditional header together with {header}")
+        raise not_implemented_error(f"a conditional header together with {header}")

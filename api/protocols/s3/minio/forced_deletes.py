@@ -14,7 +14,7 @@ from api.protocols.s3.formats.locks import parse_boolean_header
 from api.protocols.s3.minio.extension import check_extension_allowed
 from api.protocols.s3.objects.delete_many import KEYS_MAX, BulkDeleter, DeleteEntry
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import no_content
+from api.protocols.s3.protocol.responses import no_content_response
 from api.protocols.s3.protocol.unsupported_headers import FORCE_DELETE
 from api.runtime.http.messages import Response
 from api.runtime.http.version_ids import version_id_of
@@ -54,11 +54,11 @@ class ForcedDeleteHandlers:
         if is_alone and below.bucket.versioning == "off":
             return await ordinary(request)
         await self._delete_recursively(request, folder)
-        return no_content()
+        return no_content_response()
 
     async def _delete_recursively(self, request: S3Request, folder: str) -> None:
         check_extension_allowed(request, FORCE_DELETE)
-        if await self.operations.buckets.has_lock(request.bucket, request.call):
+        if await self.operations.buckets.has_object_lock(request.bucket, request.call):
             raise Refused("InvalidRequest", "A forced delete is not allowed in a bucket with object lock.")
         deletions = BulkDeleter(self.operations.objects, self.authorizer, request)
         try:

@@ -28,11 +28,11 @@ from api.protocols.s3.minio.extension import check_extension_allowed
 from api.protocols.s3.objects.put import ObjectHandlers, parse_metadata_and_tags, require_body_size
 from api.protocols.s3.protocol.checksums import DEFAULT, expected_digests
 from api.protocols.s3.protocol.documents import read_into_buffer
-from api.protocols.s3.protocol.errors import logged_code
+from api.protocols.s3.protocol.errors import error_code_for_logs
 from api.protocols.s3.protocol.request import Handler, S3Request
 from api.protocols.s3.protocol.responses import empty_response
-from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemented
-from api.runtime.admission.documents import DocumentMemory
+from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemented_error
+from api.runtime.admission.documents import RequestBodyMemoryLimit
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
@@ -55,7 +55,7 @@ _PER_FILE_HEADERS = ("content-type", *CONTENT_HEADERS, METADATA, _TAGGING)
 _ARCHIVE_ONLY_HEADERS = ("content-type", "content-encoding", SNOWBALL, _OPTION_HEADER_PREFIX)
 _PIECE_BYTES = 256 * KIB
 
-_memory = DocumentMemory(2 * archives.ARCHIVE_BYTES_MAX)
+_memory = RequestBodyMemoryLimit(2 * archives.ARCHIVE_BYTES_MAX)
 
 
 async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Handler) -> Response:
@@ -65,7 +65,7 @@ async def put_archive(handlers: ObjectHandlers, request: S3Request, ordinary: Ha
         return await ordinary(request)
     check_extension_allowed(request, SNOWBALL)
     refuse_version_id(request.query)
-    archives.check_size(require_body_size(request.payload, handlers.limits.put_bytes_max))
+    archives.check_archive_size(require_body_size(request.payload, handlers.limits.put_bytes_max))
     expected = expected_digests(request.headers, request.payload, ())
     with _memory.buffer() as sent, _memory.buffer() as unpacked:
         digests = await read_into_buffer(request.payload, expected, _memory, sent, archives.ARCHIVE_BYTES_MAX)
@@ -124,7 +124,7 @@ class _ArchiveExtractor:
             replace(self.request.call, authorization=AuthorizationState(), notes=RequestLogFields())
         )
         try:
-            new = await self._authorize(key, member, call)
+            new = await self._authorize_file_write(key, member, call)
             if is_dry_run:
                 return
             written = await objects.put(
@@ -138,14 +138,16 @@ class _ArchiveExtractor:
                 call=call,
             )
         except TrilithError as error:
-            notes.append(ObjectOutcome(key, "", logged_code(error), str(call.notes.decision or "")))
+            notes.append(ObjectOutcome(key, "", error_code_for_logs(error), str(call.notes.decision or "")))
             if error.code == "AccessDenied":
                 self.request.call.notes.record_denial("the caller may not write one of the files in the archive")
                 raise Refused(error.code, error.message, detail={"key": key}) from None
             raise
         notes.append(ObjectOutcome(key, written.version_id or "", "", str(call.notes.decision or "")))
 
-    async def _authorize(self, key: str, member: archives.ArchiveMember, call: Call) -> NewObject[ObjectDescription]:
+    async def _authorize_file_write(
+        self, key: str, member: archives.ArchiveMember, call: Call
+    ) -> NewObject[ObjectDescription]:
         request, handlers = self.request, self.handlers
         description = parse_metadata_and_tags(_member_headers(key, member, request.headers), handlers.limits)
         # The access policies were evaluated with the request's tags, so every object extracted from the archive must
@@ -211,6 +213,6 @@ def _member_headers(key: str, member: archives.ArchiveMember, request_headers: M
         if record.startswith("minio."):
             name = record.removeprefix(_METADATA_RECORD_PREFIX).lower()
             if not name.startswith(_PER_FILE_HEADERS):
-                raise not_implemented(f"the option {record[:80]!r} on an individual file in an archive")
+                raise not_implemented_error(f"the option {record[:80]!r} on an individual file in an archive")
             headers[name] = value
     return headers

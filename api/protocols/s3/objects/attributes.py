@@ -10,11 +10,11 @@ from api.core.data.segments import parts_count
 from api.core.encryption.headers import (
     parse_customer_key,
 )
-from api.core.operations.object_reads import NeededParts
+from api.core.operations.object_reads import NeededVersionData
 from api.core.operations.objects import Objects
 from api.core.operations.values import reported_version_id
 from api.protocols.s3.formats.headers import version_headers
-from api.protocols.s3.formats.listing_parameters import parse_integer, parse_limit
+from api.protocols.s3.formats.listing_parameters import parse_integer, parse_page_size
 from api.protocols.s3.formats.listing_xml import part_elements
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import checksum_elements
@@ -41,10 +41,10 @@ class AttributesHandler:
 
     async def get(self, request: S3Request) -> Response:
         selected = _parse_selected_attributes(request.headers)
-        limit = parse_limit(request.headers, "x-amz-max-parts")
+        limit = parse_page_size(request.headers, "x-amz-max-parts")
         after = parse_integer(request.headers, "x-amz-part-number-marker", 0)
         found = await find_version(self.objects, request)
-        need: NeededParts = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
+        need: NeededVersionData = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
         unlocked = await self.objects.decrypt_object_key(
             found, request.key, parse_customer_key(request.request), request.call, need
         )

@@ -14,7 +14,7 @@ from api.protocols.s3.formats.batches import BYTES_MAX, BatchedPut, BatchedPutRe
 from api.protocols.s3.formats.originals import BATCH, QUIET
 from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.documents import read_body
-from api.protocols.s3.protocol.errors import logged_code
+from api.protocols.s3.protocol.errors import error_code_for_logs
 from api.protocols.s3.protocol.request import AuthenticatedRequest, InMemoryPayload, S3Request
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from cluster.errors import Refused, TrilithError
@@ -53,7 +53,7 @@ async def put_batch(
             outcomes[index] = headers = dict(response.headers)
             version_id = headers.get("x-amz-version-id", "")
         except TrilithError as error:
-            outcomes[index] = code = logged_code(error)
+            outcomes[index] = code = error_code_for_logs(error)
         notes.append(ObjectOutcome(put.key, version_id, code, str(request.notes.decision or "")))
 
     async with trio.open_nursery() as nursery:

@@ -27,17 +27,17 @@ from api.core.operations.values import MetadataChanges, NewObject, ObjectToCopy,
 from api.protocols.s3.formats.copy_source import CONDITIONS, authorize_copy_source, source_too_large_error
 from api.protocols.s3.formats.headers import (
     REDIRECT,
-    new_version_headers,
     parse_object_metadata,
     parse_redirect_location,
     refuse_version_id,
     version_headers,
+    written_version_id_headers,
 )
 from api.protocols.s3.formats.lifecycle import expiration_headers
 from api.protocols.s3.formats.tagging import parse_tagging_header
 from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol import xml
-from api.protocols.s3.protocol.checksums import checksum_elements, parse_algorithm
+from api.protocols.s3.protocol.checksums import checksum_elements, parse_checksum_algorithm
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.lookup import add_s3_error_details, translate_if_match_error
@@ -87,14 +87,14 @@ class CopyHandler:
         new = await self.new_objects.authorize(
             request.headers, MetadataChanges(tags=tags), target, request.call, context, encryption
         )
-        return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
+        return await self.long_responses.handle(request, lambda: self._copy_object(source, request, new))
 
-    async def _copy(self, source: ObjectToCopy, request: S3Request, new: NewObject[MetadataChanges]) -> Response:
+    async def _copy_object(self, source: ObjectToCopy, request: S3Request, new: NewObject[MetadataChanges]) -> Response:
         headers = request.headers
         metadata = parse_object_metadata(headers, self.limits) if _is_replace_directive(headers, _METADATA) else None
         tags = new.description.tags if _is_replace_directive(headers, _TAGGING) else None
         source_condition, condition = parse_conditions(headers, CONDITIONS), parse_conditions(headers)
-        algorithm = parse_algorithm(headers[_ALGORITHM]) if _ALGORITHM in headers else None
+        algorithm = parse_checksum_algorithm(headers[_ALGORITHM]) if _ALGORITHM in headers else None
         own_headers = {REDIRECT: parse_redirect_location(headers)} if metadata is None else {}
         names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         try:
@@ -118,9 +118,9 @@ class CopyHandler:
         checksum = checksum_elements(written.checksums, part_count_from_etag(written.etag))
         return xml_response(
             write_copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
-            *new_version_headers(written),
+            *written_version_id_headers(written),
             *encryption_headers(written.encryption, with_context=True),
-            *expiration_headers(await self.lifecycles.expiration_of_written(written, request.call)),
+            *expiration_headers(await self.lifecycles.expiration_of_written_version(written, request.call)),
             *version_headers(written.source_version_id, SOURCE_VERSION),
             *minio_etag_headers(request, written),
         )

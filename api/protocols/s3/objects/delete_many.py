@@ -32,7 +32,7 @@ from api.protocols.s3.formats.headers import parse_byte_count, parse_time_ms
 from api.protocols.s3.formats.locks import BYPASS, parse_boolean_header
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_document
-from api.protocols.s3.protocol.errors import logged_code, s3_code, s3_message
+from api.protocols.s3.protocol.errors import error_code_for_logs, s3_error_code, s3_error_message
 from api.protocols.s3.protocol.lookup import delete_version, translate_refused_delete
 from api.protocols.s3.protocol.request import S3Request
 from api.protocols.s3.protocol.responses import xml_response
@@ -116,7 +116,7 @@ class BulkDeleter:
             for batch in itertools.batched(entries, DELETIONS_MAX, strict=False):
                 has_command = has_command and await self._delete_in_one_command(batch)
                 left = [entry for entry in batch if entry not in self.outcomes]
-                await self._process_groups(_group_dependent_entries(left), self._delete_individually)
+                await self._process_entry_groups(_group_dependent_entries(left), self._delete_entry_individually)
         except TrilithError as error:
             self._failure = error
             raise
@@ -132,7 +132,7 @@ class BulkDeleter:
                 if isinstance(outcome, DeleteResult)
                 else "OutcomeUnknown"
                 if outcome is None
-                else logged_code(outcome)
+                else error_code_for_logs(outcome)
             )
             records.append(ObjectOutcome(entry.key, entry.version_id or "", code, str(notes.decision or "")))
         return records
@@ -143,7 +143,7 @@ class BulkDeleter:
         bucket, outcomes = self._request.bucket, None
         while outcomes is None:
             auth_state = AuthorizationState[Call]()
-            allowed = await self._authorize_all(batch, auth_state)
+            allowed = await self._authorize_entries(batch, auth_state)
             if not allowed:
                 return True
             checked = dict(auth_state.objects)
@@ -152,7 +152,9 @@ class BulkDeleter:
                     allowed[entry] = msgspec.structs.replace(deletion, checks_access=True, access=checked[name])
             try:
                 deletions = [allowed.get(entry) for entry in batch]
-                outcomes = await self._objects.delete_many(bucket, deletions, self._new_call(auth_state), batch)
+                outcomes = await self._objects.delete_many(
+                    bucket, deletions, self._call_with_new_deadline(auth_state), batch
+                )
             except Refused as error:
                 if error.code not in ("LevelTooLow", "CommandTooLarge"):
                     raise
@@ -162,29 +164,29 @@ class BulkDeleter:
             self.outcomes[entry] = _to_s3_outcome(outcome, _parse_deletion(entry))
         return True
 
-    async def _authorize_all(
+    async def _authorize_entries(
         self, batch: Sequence[DeleteEntry], auth_state: AuthorizationState[Call]
     ) -> dict[DeleteEntry, Deletion]:
         """Authorize each entry, and return the allowed deletions. Refusals are recorded in `outcomes`."""
         allowed: dict[DeleteEntry, Deletion] = {}
 
         async def authorize(entry: DeleteEntry) -> None:
-            allowed[entry], _ = await self._authorize(entry, auth_state)
+            allowed[entry], _ = await self._authorize_entry(entry, auth_state)
 
-        await self._process_groups([[entry] for entry in batch if entry not in self.outcomes], authorize)
+        await self._process_entry_groups([[entry] for entry in batch if entry not in self.outcomes], authorize)
         return allowed
 
-    async def _delete_individually(self, entry: DeleteEntry) -> None:
+    async def _delete_entry_individually(self, entry: DeleteEntry) -> None:
         # Each entry gets its own `AuthorizationState`. If the entries shared one, a policy change that denies one entry
         # would deny all of them.
-        deletion, call = await self._authorize(entry, AuthorizationState())
+        deletion, call = await self._authorize_entry(entry, AuthorizationState())
         request = replace(self._request, call=call)
         self.outcomes[entry] = await delete_version(
             self._objects, request, deletion.key, deletion.condition, deletion.which, bypass=deletion.bypass
         )
 
-    async def _authorize(self, entry: DeleteEntry, auth_state: AuthorizationState[Call]) -> tuple[Deletion, Call]:
-        request, call = self._request, self._new_call(auth_state)
+    async def _authorize_entry(self, entry: DeleteEntry, auth_state: AuthorizationState[Call]) -> tuple[Deletion, Call]:
+        request, call = self._request, self._call_with_new_deadline(auth_state)
         self._started_entries[entry] = call.notes
         deletion = _parse_deletion(entry)
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
@@ -200,7 +202,7 @@ class BulkDeleter:
             )
         return deletion, call
 
-    def _new_call(self, auth_state: AuthorizationState[Call]) -> Call:
+    def _call_with_new_deadline(self, auth_state: AuthorizationState[Call]) -> Call:
         """Return a new `Call` with a fresh deadline for one entry or command. Raises Unavailable once the request has
         run for `DEADLINE_EXTENSION_S_MAX`."""
         if trio.current_time() >= self._until:
@@ -213,7 +215,7 @@ class BulkDeleter:
             replace(self._request.call, authorization=auth_state, notes=RequestLogFields())
         )
 
-    async def _process_groups(
+    async def _process_entry_groups(
         self, groups: Sequence[Sequence[DeleteEntry]], work: Callable[[DeleteEntry], Awaitable[None]]
     ) -> None:
         """Run `work` for every entry: sequentially within a group, and concurrently across groups.
@@ -283,17 +285,17 @@ def parse_delete_request(document: xml.Node) -> tuple[list[DeleteEntry], bool]:
     """
     entries = [_parse_entry(node) for node in document.all("Object")]
     if not 1 <= len(entries) <= KEYS_MAX:
-        raise xml.malformed(f"the request lists {len(entries)} objects; 1 to {KEYS_MAX} are allowed")
+        raise xml.malformed_error(f"the request lists {len(entries)} objects; 1 to {KEYS_MAX} are allowed")
     quiet = document.value("Quiet") or "false"
     if quiet.lower() not in ("true", "false"):
-        raise xml.malformed(f"Quiet must be true or false, not {quiet[:40]!r}")
+        raise xml.malformed_error(f"Quiet must be true or false, not {quiet[:40]!r}")
     return entries, quiet.lower() == "true"
 
 
 def _parse_entry(node: xml.Node) -> DeleteEntry:
     """Parse one `Object` element. Unknown children are refused, because they may be conditions that this release does
     not support."""
-    xml.check_children(node, "Key", "VersionId", "ETag", "LastModifiedTime", "Size")
+    xml.check_child_names(node, "Key", "VersionId", "ETag", "LastModifiedTime", "Size")
     key = xml.required_child(node, "Key").text
     return DeleteEntry(
         key, node.value("VersionId"), node.value("ETag"), node.value("LastModifiedTime"), node.value("Size")
@@ -313,7 +315,7 @@ def result_element(entry: DeleteEntry, outcome: DeleteOutcome, *, quiet: bool) -
     """Return the `DeleteResult` or `Error` XML element for one entry. In quiet mode, a successful entry returns ''."""
     named = xml.element("Key", entry.key) + xml.optional_element("VersionId", entry.version_id)
     if isinstance(outcome, Refused):
-        code, message = xml.element("Code", s3_code(outcome)), xml.element("Message", s3_message(outcome))
+        code, message = xml.element("Code", s3_error_code(outcome)), xml.element("Message", s3_error_message(outcome))
         return xml.group("Error", named, code, message)
     if quiet:
         return ""

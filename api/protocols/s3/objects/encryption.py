@@ -25,7 +25,7 @@ class ObjectEncryptionHandler:
     async def put(self, request: S3Request) -> Response:
         name = ObjectName(request.bucket, request.key, requested_version(request.query))
         key_id, bucket_key = _parse_object_encryption(await read_document(request, "ObjectEncryption"))
-        await self.rewrites.authorize_key_change(name.bucket, request.call)
+        await self.rewrites.authorize_encryption_key_change(name.bucket, request.call)
         with with_s3_error_details(name.key):
             version_id = await self.objects.change_named_key(name, key_id, request.call, bucket_key=bucket_key)
         return empty_response(*version_headers(version_id))
@@ -39,7 +39,7 @@ def _parse_object_encryption(document: xml.Node) -> tuple[str, bool]:
     if [child.name for child in document.children] != ["SSE-KMS"]:
         raise Refused("InvalidRequest", "the new encryption type of an object must be SSE-KMS")
     (kms,) = document.children
-    xml.check_children(kms, "KMSKeyArn", "BucketKeyEnabled")
+    xml.check_child_names(kms, "KMSKeyArn", "BucketKeyEnabled")
     key_id, flag = kms.value("KMSKeyArn"), kms.value("BucketKeyEnabled")
     if not key_id:
         raise Refused("InvalidRequest", "SSE-KMS needs a KMSKeyArn")

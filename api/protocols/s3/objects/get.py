@@ -8,12 +8,12 @@ from dataclasses import dataclass
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.cache_headers import HEADERS_REPEATED_IN_304, record_edge_cache_tags, with_cache_headers
-from api.core.access.locks import visible_lock
-from api.core.data.segments import part_span, parts_count
+from api.core.access.locks import object_lock_visible_to_caller
+from api.core.data.segments import byte_range_of_part, parts_count
 from api.core.encryption.decryption import decrypt_part_head
 from api.core.encryption.headers import encryption_headers, parse_customer_key
 from api.core.operations.lifecycles import Lifecycles
-from api.core.operations.object_reads import NeededParts, check_not_archived
+from api.core.operations.object_reads import NeededVersionData, check_not_archived
 from api.core.operations.objects import Objects
 from api.core.operations.values import UnlockedVersion, reported_version_id
 from api.protocols.s3.formats.headers import (
@@ -23,7 +23,7 @@ from api.protocols.s3.formats.headers import (
     object_headers,
     version_headers,
 )
-from api.protocols.s3.formats.lifecycle import expiration_headers, restore_headers
+from api.protocols.s3.formats.lifecycle import expiration_headers, restore_expiry_headers
 from api.protocols.s3.formats.locks import lock_headers
 from api.protocols.s3.formats.replication import replication_headers
 from api.protocols.s3.protocol.checksums import checksum_headers, primary_checksum
@@ -33,16 +33,16 @@ from api.protocols.s3.protocol.minio_values import normalize_range
 from api.protocols.s3.protocol.request import S3Request
 from api.runtime.http.conditions import (
     NO_CONDITION,
-    deciding_header,
+    deciding_condition_header,
     evaluate_read_conditions,
     http_date,
+    if_range_allows_range,
     parse_conditions,
     precondition_failed,
-    range_applies,
 )
 from api.runtime.http.content_check import UNREADABLE, requests_content_check
 from api.runtime.http.messages import Response
-from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
+from api.runtime.http.ranges import Span, content_range, parse_range, requested_start_and_length
 from api.runtime.http.storage_classes import storage_class_headers
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
@@ -66,7 +66,7 @@ class DownloadHandlers:
         """Handle GetObject, or HeadObject, which returns the same headers without a body."""
         given, head = request.request.headers, request.request.method == "HEAD"
         range_header, part = given.get("range"), _requested_part_number(request) if request.query else None
-        offset, length = (0, None) if range_header is None else range_hint(range_header)
+        offset, length = (0, None) if range_header is None else requested_start_and_length(range_header)
         found = await find_version(
             self.objects, request, with_holders=not head, offset=offset, length=length, part=part
         )
@@ -78,7 +78,7 @@ class DownloadHandlers:
             record_edge_cache_tags(found, request.key, request.call)
         unlocked, customer_key = UnlockedVersion(found), parse_customer_key(request.request)
         if version.encryption is not None or customer_key is not None:
-            need: NeededParts = (
+            need: NeededVersionData = (
                 ("checksums" if checksums else "headers") if head else ("content" if checksums else "bytes")
             )
             unlocked = await self.objects.decrypt_object_key(found, request.key, customer_key, request.call, need)
@@ -88,14 +88,14 @@ class DownloadHandlers:
         if (condition := parse_conditions(given)) is not NO_CONDITION:
             verdict = evaluate_read_conditions(condition, version.etag, version.created_ms)
             if verdict == "failed":
-                raise precondition_failed(request.key, deciding_header(condition, verdict))
+                raise precondition_failed(request.key, deciding_condition_header(condition, verdict))
             if verdict == "not_modified":
                 kept = [
                     header for header in _content_headers(found, request, part) if header[0] in _NOT_MODIFIED_HEADERS
                 ]
                 return Response(304, (*headers, *kept))
         span = None if part is None else _byte_range_of_part(found, part)
-        if range_header is not None and range_applies(given.get("if-range"), version.etag, version.created_ms):
+        if range_header is not None and if_range_allows_range(given.get("if-range"), version.etag, version.created_ms):
             span = _parse_range_header(range_header, version.size)
             if span is None and request.like_minio:
                 span = _parse_range_header(normalize_range(range_header), version.size)
@@ -118,20 +118,24 @@ class DownloadHandlers:
         found = unlocked.found
         if (lock := found.version.lock) is not None:
             name = ObjectName(request.bucket, request.key, requested_version(request.query))
-            headers += lock_headers(await visible_lock(self.authorizer, name, lock, request.call, request.context))
+            headers += lock_headers(
+                await object_lock_visible_to_caller(self.authorizer, name, lock, request.call, request.context)
+            )
         if found.version.replicas is not None:
             headers += replication_headers(found.bucket, found.version)
         if found.restored_until_ms:
-            headers += restore_headers(found.restored_until_ms)
+            headers += restore_expiry_headers(found.restored_until_ms)
         if found.bucket.lifecycle:
-            headers += expiration_headers(await self.lifecycles.expiration_of_found(request.key, found, request.call))
+            headers += expiration_headers(
+                await self.lifecycles.expiration_of_found_version(request.key, found, request.call)
+            )
         size = found.version.size
         status, length = 200, size
         if span is not None and size > 0:
             status, length = 206, span.stop - span.start
             headers.append(("content-range", content_range(span, size)))
         if head:
-            if requests_content_check(request.headers) and await self.objects.is_unreadable(
+            if requests_content_check(request.headers) and await self.objects.is_version_unreadable(
                 found, request.key, request.call
             ):
                 headers.append((UNREADABLE, "true"))
@@ -179,7 +183,7 @@ def _parse_range_header(header: str, size: int) -> Span | None:
 
 
 def _byte_range_of_part(found: ObjectFound, part: int) -> Span:
-    span = part_span(found.version, part)
+    span = byte_range_of_part(found.version, part)
     if span is None:
         count = parts_count(found.version) or 1
         raise Refused(

@@ -27,7 +27,7 @@ class LockHandlers:
     objects: Objects
     authorizer: Authorizer
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         """Return the handlers, keyed by S3 operation name."""
         return {
             "GetObjectLockConfiguration": self._get_configuration,
@@ -47,7 +47,7 @@ class LockHandlers:
 
     async def _put_configuration(self, request: S3Request) -> Response:
         lock = locks.parse_configuration(await read_document(request, "ObjectLockConfiguration"))
-        await self.buckets.set_lock(request.bucket, lock, request.call)
+        await self.buckets.set_object_lock(request.bucket, lock, request.call)
         return empty_response()
 
     async def _get_retention(self, request: S3Request) -> Response:
@@ -63,7 +63,7 @@ class LockHandlers:
         return xml_response(locks.write_legal_hold(hold))
 
     async def _read_object_lock(self, request: S3Request) -> Lock:
-        await self.buckets.require_lock(request.bucket, request.call)
+        await self.buckets.require_object_lock(request.bucket, request.call)
         return (await find_version(self.objects, request)).version.lock or Lock()
 
     async def _put_retention(self, request: S3Request) -> Response:

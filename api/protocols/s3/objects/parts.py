@@ -63,9 +63,9 @@ class PartHandlers:
         """Handle UploadPartCopy."""
         number, upload = parse_part_number(request.query["partNumber"]), parse_upload_id(request.query["uploadId"])
         source = await authorize_copy_source(request, self.authorizer, self.buckets)
-        return await self.long_responses.handle(request, lambda: self._copy(request, source, upload, number))
+        return await self.long_responses.handle(request, lambda: self._copy_part(request, source, upload, number))
 
-    async def _copy(self, request: S3Request, source: ObjectToCopy, upload: bytes, number: int) -> Response:
+    async def _copy_part(self, request: S3Request, source: ObjectToCopy, upload: bytes, number: int) -> Response:
         def range_to_copy(size: int) -> Span:
             return parse_copy_range(request.headers.get(RANGE), size, bytes_max=self.limits.put_bytes_max)
 

@@ -123,7 +123,7 @@ class FormUploadHandler:
             call=call,
         )
         response = _build_success_response(written, fields, object_url(request, self.domains, bucket, key))
-        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, call))
+        expires = expiration_headers(await self.lifecycles.expiration_of_written_version(written, call))
         return replace(response, headers=(*response.headers, *expires))
 
     async def _authenticate(

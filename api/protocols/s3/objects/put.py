@@ -15,14 +15,14 @@ from api.core.operations.large_puts import LargePuts
 from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.objects import Objects
 from api.core.operations.values import ObjectDescription, WriteResult
-from api.protocols.s3.auth.payload import Chunked, parse_payload_header
+from api.protocols.s3.auth.payload import ChunkedPayload, parse_payload_header
 from api.protocols.s3.formats.headers import (
-    new_version_headers,
     parse_byte_count,
     parse_object_metadata,
     parse_time_ms,
     refuse_version_id,
     version_headers,
+    written_version_id_headers,
 )
 from api.protocols.s3.formats.lifecycle import expiration_headers
 from api.protocols.s3.formats.locks import BYPASS, parse_boolean_header
@@ -32,7 +32,7 @@ from api.protocols.s3.permissions.new_objects import NewObjectAuthorizer
 from api.protocols.s3.protocol.checksums import DEFAULT, checksum_headers, expected_digests, has_body_checksum
 from api.protocols.s3.protocol.lookup import delete_version, requested_version, translate_if_match_error
 from api.protocols.s3.protocol.request import Payload, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content
+from api.protocols.s3.protocol.responses import empty_response, no_content_response
 from api.runtime.http.conditions import parse_conditions
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
@@ -69,7 +69,7 @@ class ObjectHandlers:
         new = await self.new_objects.authorize(
             headers, description, target, request.call, request.context, parse_encryption_headers(request.request)
         )
-        if new.lock not in (None, Lock(hold=False)) and not _meets_lock_checksum_rule(request):
+        if new.lock not in (None, Lock(hold=False)) and not _has_checksum_required_for_lock(request):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
             written = await (self.large_puts if is_large else self.objects).put(
@@ -83,7 +83,7 @@ class ObjectHandlers:
             )
         except Refused as error:
             raise translate_if_match_error(error, request.key) from None
-        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, request.call))
+        expires = expiration_headers(await self.lifecycles.expiration_of_written_version(written, request.call))
         revision = () if request.call.original is None else [(REVISION, str(written.revision))]
         return empty_response(*write_result_headers(written), *expires, *revision, *checksum_headers(written.checksums))
 
@@ -107,14 +107,14 @@ class ObjectHandlers:
         )
         deleted = await delete_version(self.objects, request, request.key, condition, version, bypass=bypass)
         marker = [("x-amz-delete-marker", "true")] if deleted.delete_marker else []
-        return no_content(*version_headers(deleted.version_id), *marker)
+        return no_content_response(*version_headers(deleted.version_id), *marker)
 
 
-def _meets_lock_checksum_rule(request: S3Request) -> bool:
+def _has_checksum_required_for_lock(request: S3Request) -> bool:
     """Return whether the body may be stored with an object lock, which requires a signature or checksum that would
     reveal corruption. MinIO mode has no such requirement."""
     payload = parse_payload_header(request.headers)
-    is_signed = request.payload.sha256 is not None or (isinstance(payload, Chunked) and payload.signed)
+    is_signed = request.payload.sha256 is not None or (isinstance(payload, ChunkedPayload) and payload.signed)
     return is_signed or has_body_checksum(request.headers, request.payload) or request.like_minio
 
 
@@ -147,6 +147,6 @@ def write_result_headers(written: WriteResult) -> list[tuple[str, str]]:
     """Return the response headers for a newly written version: its ETag, version id and encryption."""
     return [
         ("etag", f'"{written.etag}"'),
-        *new_version_headers(written),
+        *written_version_id_headers(written),
         *encryption_headers(written.encryption, with_context=True),
     ]

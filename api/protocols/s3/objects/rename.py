@@ -14,7 +14,7 @@ from api.core.operations.transactions.permissions import StepAuthorizer
 from api.core.operations.transactions.steps import Rename
 from api.core.operations.transactions.transactions import Transactions
 from api.core.operations.values import WriteResult
-from api.protocols.s3.formats.headers import new_version_headers, refuse_version_id
+from api.protocols.s3.formats.headers import refuse_version_id, written_version_id_headers
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.lookup import add_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
@@ -57,7 +57,7 @@ class RenameHandler:
             call.notes.objects = [ObjectOutcome(name.key, "", code, "")]
         call.authorization.confirmed = True  # a retry also counts as authorized, because its first attempt was
         written = WriteResult.from_commit((name.bucket, name.key), done.results[0])
-        return Response(200, (("etag", f'"{written.etag}"'), *new_version_headers(written)), length=0)
+        return Response(200, (("etag", f'"{written.etag}"'), *written_version_id_headers(written)), length=0)
 
 
 def _parse_rename_source(request: S3Request) -> ObjectName:

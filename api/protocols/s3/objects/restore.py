@@ -39,14 +39,14 @@ def _parse_restore_days(document: xml.Node) -> int:
 
     Raises Refused: MalformedXML if it is invalid, NotImplemented for a SELECT query or an output location.
     """
-    xml.check_children(document, "Days", "GlacierJobParameters", "Tier", "Description", *_SELECT_ELEMENTS)
+    xml.check_child_names(document, "Days", "GlacierJobParameters", "Tier", "Description", *_SELECT_ELEMENTS)
     if any(node.children or node.text.strip() for name in _SELECT_ELEMENTS for node in document.all(name)):
         raise Refused("NotImplemented", "A restore with a SELECT query or an output location is not implemented")
     for node in (document, *document.all("GlacierJobParameters")):
         if (tier := node.value("Tier")) and tier not in _TIERS:
-            raise xml.malformed(f"Tier must be one of {', '.join(_TIERS)}, not {tier[:40]!r}")
+            raise xml.malformed_error(f"Tier must be one of {', '.join(_TIERS)}, not {tier[:40]!r}")
     days = document.value("Days") or ""
     digits = days.removeprefix("-")
     if not (digits.isascii() and digits.isdigit() and len(digits) <= 10):
-        raise xml.malformed(f"Days must be a number, not {days[:40]!r}")
+        raise xml.malformed_error(f"Days must be a number, not {days[:40]!r}")
     return int(days)

@@ -11,7 +11,7 @@ from api.protocols.s3.formats.tagging import parse_tagging, write_tagging
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.lookup import find_version, requested_version, with_s3_error_details
 from api.protocols.s3.protocol.request import S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.runtime.http.messages import Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX
 from cluster.limits import KIB
@@ -48,7 +48,7 @@ class TaggingHandlers:
         return empty_response(*version_headers(version_id))
 
     async def delete(self, request: S3Request) -> Response:
-        return no_content(*version_headers(await self._set_tags(request, {})))
+        return no_content_response(*version_headers(await self._set_tags(request, {})))
 
     async def _set_tags(self, request: S3Request, tags: dict[str, str]) -> str | None:
         version = requested_version(request.query)

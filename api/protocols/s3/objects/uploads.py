@@ -16,8 +16,8 @@ from api.core.operations.lifecycles import Lifecycles
 from api.core.operations.upload_reads import UploadReads
 from api.core.operations.uploads import Uploads
 from api.core.operations.values import RequestedPart, format_upload_id, parse_upload_id
-from api.protocols.s3.formats.headers import new_version_headers, parse_byte_count, parse_time_ms
-from api.protocols.s3.formats.lifecycle import abort_headers, expiration_headers
+from api.protocols.s3.formats.headers import parse_byte_count, parse_time_ms, written_version_id_headers
+from api.protocols.s3.formats.lifecycle import expiration_headers, upload_abort_date_headers
 from api.protocols.s3.formats.listing_parameters import parse_integer, parse_list_parameters
 from api.protocols.s3.formats.listing_xml import part_elements
 from api.protocols.s3.formats.originals import REVISION
@@ -32,14 +32,14 @@ from api.protocols.s3.protocol.checksums import (
     ELEMENTS,
     checksum_elements,
     decode_checksum,
-    parse_algorithm,
+    parse_checksum_algorithm,
     parse_completion_checksum,
 )
 from api.protocols.s3.protocol.documents import read_document
 from api.protocols.s3.protocol.long_responses import SlowOperationResponder
 from api.protocols.s3.protocol.lookup import translate_if_match_error
 from api.protocols.s3.protocol.request import S3Request
-from api.protocols.s3.protocol.responses import no_content, xml_response
+from api.protocols.s3.protocol.responses import no_content_response, xml_response
 from api.runtime.http.conditions import parse_conditions, precondition_failed
 from api.runtime.http.digests import DIGESTS
 from api.runtime.http.messages import Response
@@ -81,7 +81,9 @@ class UploadHandlers:
             xml.element("UploadId", format_upload_id(upload.upload_id)),
         ]
         checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
-        aborts = abort_headers(await self.lifecycles.expiration_of_new_upload(request.bucket, upload, request.call))
+        aborts = upload_abort_date_headers(
+            await self.lifecycles.expiration_of_new_upload(request.bucket, upload, request.call)
+        )
         encryption = encryption_headers(self.uploads.reported_encryption(upload, new.encryption), with_context=True)
         return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts, *encryption)
 
@@ -124,9 +126,9 @@ class UploadHandlers:
             checksum_elements(written.checksums, len(parts)) if shows_checksum else "",
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
-        expires = expiration_headers(await self.lifecycles.expiration_of_written(written, request.call))
+        expires = expiration_headers(await self.lifecycles.expiration_of_written_version(written, request.call))
         revision = () if request.call.original is None else [(REVISION, str(written.revision))]
-        named = *new_version_headers(written), *minio_etag_headers(request, written)
+        named = *written_version_id_headers(written), *minio_etag_headers(request, written)
         return xml_response(document, *named, *expires, *revision, *encryption_headers(written.encryption))
 
     async def abort(self, request: S3Request) -> Response:
@@ -134,11 +136,11 @@ class UploadHandlers:
         upload = parse_upload_id(request.query["uploadId"])
         created_ms = parse_time_ms(_IF_CREATED, request.headers.get(_IF_CREATED))
         if created_ms is not None:
-            await self._check_initiated_time(request, upload, created_ms)
+            await self._check_upload_creation_time(request, upload, created_ms)
         await self.uploads.abort(request.bucket, request.key, upload, request.call)
-        return no_content()
+        return no_content_response()
 
-    async def _check_initiated_time(self, request: S3Request, upload: bytes, created_ms: int) -> None:
+    async def _check_upload_creation_time(self, request: S3Request, upload: bytes, created_ms: int) -> None:
         """Check that the upload was created in the same second as `created_ms`. Raises Refused (PreconditionFailed)
         otherwise.
 
@@ -165,7 +167,9 @@ class UploadHandlers:
             listed = PartsListed(found.bucket, found.upload, (), more=False)
         listed = await self.reads.try_decrypt_checksums(listed, parse_customer_key(request.request), request.call)
         key = xml.optional_element("EncodingType", page.encoding) + page.element("Key", request.key)
-        aborts = abort_headers(await self.lifecycles.expiration_of_upload(listed.bucket, listed.upload, request.call))
+        aborts = upload_abort_date_headers(
+            await self.lifecycles.expiration_of_upload(listed.bucket, listed.upload, request.call)
+        )
         return xml_response(_write_list_parts_result(request, listed, key, after, page.limit), *aborts)
 
 
@@ -177,7 +181,7 @@ def parse_checksum_choice(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm
         if kind is not None:
             raise Refused("InvalidRequest", f"The {_TYPE} header can only be used with the {_ALGORITHM} header.")
         return None
-    algorithm = parse_algorithm(named)
+    algorithm = parse_checksum_algorithm(named)
     possible = DIGESTS[algorithm].types
     if kind is None:
         return algorithm, possible[0]
@@ -195,14 +199,14 @@ def parse_parts(document: xml.Node) -> list[RequestedPart]:
     it is invalid."""
     nodes = document.all("Part")
     if not 1 <= len(nodes) <= UPLOAD_PARTS_MAX:
-        raise xml.malformed(f"the request lists {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
+        raise xml.malformed_error(f"the request lists {len(nodes)} parts; 1 to {UPLOAD_PARTS_MAX} are allowed")
     return [_parse_part(node) for node in nodes]
 
 
 def _parse_part(node: xml.Node) -> RequestedPart:
     text = xml.required_child(node, "PartNumber").text.strip()
     if not (text.isascii() and text.isdigit() and len(text) <= _NUMBER_DIGITS_MAX):
-        raise xml.malformed(f"PartNumber {text[:40]!r} is not a number")
+        raise xml.malformed_error(f"PartNumber {text[:40]!r} is not a number")
     values = {algorithm: node.value(ELEMENTS[algorithm]) for algorithm in ALGORITHMS}
     checksums = {algorithm: decode_checksum(algorithm, value) for algorithm, value in values.items() if value}
     return RequestedPart(int(text), xml.required_child(node, "ETag").text, checksums)

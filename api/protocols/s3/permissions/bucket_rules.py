@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import get_args
 
 from api.core.access.policies.acl import canned_acl
-from api.core.access.policies.minio import strip_dialect
-from api.core.access.policies.minio_buckets import policy_for_s3
+from api.core.access.policies.minio import strip_dialect_element
+from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
 from api.core.access.policies.public_access import effective_acl, is_public
 from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
 from api.protocols.s3.formats.acl import write_acl
@@ -17,7 +17,7 @@ from api.protocols.s3.permissions.acls import ACL_BYTES_MAX, AclResolver, parse_
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.documents import read_body, read_document
 from api.protocols.s3.protocol.request import Handler, S3Request
-from api.protocols.s3.protocol.responses import empty_response, no_content, xml_response
+from api.protocols.s3.protocol.responses import empty_response, no_content_response, xml_response
 from api.runtime.http.messages import Response
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Ownership, PublicAccessBlock
@@ -39,7 +39,7 @@ class BucketAccessHandlers:
 
     acls: AclResolver
 
-    def by_operation(self) -> dict[str, Handler]:
+    def handlers_by_operation(self) -> dict[str, Handler]:
         return {
             "GetBucketPolicy": self.get_policy,
             "PutBucketPolicy": self.set_policy,
@@ -60,23 +60,23 @@ class BucketAccessHandlers:
     async def get_policy(self, request: S3Request) -> Response:
         """Handle GetBucketPolicy: return the policy as it was uploaded. Raises Refused (NoSuchBucketPolicy) if there is
         none."""
-        policy = strip_dialect((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
+        policy = strip_dialect_element((await self.acls.access.policy(request.bucket, request.call)).decode()).encode()
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
     async def set_policy(self, request: S3Request) -> Response:
         """Handle PutBucketPolicy: replace the policy. Raises Refused (MalformedPolicy, AccessDenied)."""
         sent = await read_body(request, bytes_max=POLICY_BODY_BYTES_MAX)
-        document = policy_for_s3(sent, request.bucket) if request.like_minio else sent
+        document = adapt_minio_policy_to_s3(sent, request.bucket) if request.like_minio else sent
         if document is None:
             return await self.delete_policy(request)
         confirmed = request.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
         await self.acls.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
-        return no_content()
+        return no_content_response()
 
     async def delete_policy(self, request: S3Request) -> Response:
         """Handle DeleteBucketPolicy."""
         await self.acls.access.delete_policy(request.bucket, request.call)
-        return no_content()
+        return no_content_response()
 
     async def get_policy_status(self, request: S3Request) -> Response:
         """Handle GetBucketPolicyStatus: return whether the policy is public. Raises Refused (NoSuchBucketPolicy) if
@@ -120,19 +120,19 @@ class BucketAccessHandlers:
         """Handle PutBucketOwnershipControls: set who owns the objects. Raises Refused (MalformedXML,
         InvalidBucketAclWithObjectOwnership)."""
         document = await read_document(request, "OwnershipControls")
-        xml.check_children(document, "Rule")
+        xml.check_child_names(document, "Rule")
         rule = xml.required_child(document, "Rule")
-        xml.check_children(rule, "ObjectOwnership")
+        xml.check_child_names(rule, "ObjectOwnership")
         text = xml.required_child(rule, "ObjectOwnership").text
         if text not in _OWNERSHIPS:
-            raise xml.malformed(f"ObjectOwnership must be one of {', '.join(_OWNERSHIPS)}, not {text[:40]!r}")
+            raise xml.malformed_error(f"ObjectOwnership must be one of {', '.join(_OWNERSHIPS)}, not {text[:40]!r}")
         await self.acls.access.set_ownership(request.bucket, text, request.call)
         return empty_response()
 
     async def delete_ownership(self, request: S3Request) -> Response:
         """Handle DeleteBucketOwnershipControls. Afterwards, objects belong to the account that writes them."""
         await self.acls.access.set_ownership(request.bucket, None, request.call)
-        return no_content()
+        return no_content_response()
 
     # ---- public access block
 
@@ -148,7 +148,7 @@ class BucketAccessHandlers:
     async def set_public_access_block(self, request: S3Request) -> Response:
         """Handle PutPublicAccessBlock: replace all four flags. A missing flag is false."""
         document = await read_document(request, "PublicAccessBlockConfiguration")
-        xml.check_children(document, *_FLAGS)
+        xml.check_child_names(document, *_FLAGS)
         given = {field: _parse_boolean_element(document, element) for element, field in _FLAGS.items()}
         await self.acls.access.set_public_access_block(request.bucket, PublicAccessBlock(**given), request.call)
         return empty_response()
@@ -156,12 +156,12 @@ class BucketAccessHandlers:
     async def delete_public_access_block(self, request: S3Request) -> Response:
         """Handle DeletePublicAccessBlock. Afterwards, no public access is blocked."""
         await self.acls.access.set_public_access_block(request.bucket, None, request.call)
-        return no_content()
+        return no_content_response()
 
 
 def _parse_boolean_element(document: xml.Node, name: str) -> bool:
     node = xml.optional_child(document, name)
     text = "false" if node is None else node.text.strip().lower()
     if text not in ("true", "false"):
-        raise xml.malformed(f"{name} must be true or false, not {text[:40]!r}")
+        raise xml.malformed_error(f"{name} must be true or false, not {text[:40]!r}")
     return text == "true"

@@ -6,7 +6,7 @@ Source: Service Authorization Reference, 'Actions defined by Amazon S3'.
 from collections.abc import Mapping
 
 from api.core.access.authorizer import Authorizer
-from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.policies.condition_keys import request_tag_condition_keys
 from api.protocols.s3.protocol.request import S3Request
 from cluster.errors import Refused
 
@@ -26,7 +26,7 @@ async def authorize_bucket_tagging(
     before it falls back to GetBucketTagging or PutBucketTagging.
     """
     bucket, call = request.bucket, request.call
-    context = request.context.with_condition_keys(request_tag_keys(added, removed))
+    context = request.context.with_condition_keys(request_tag_condition_keys(added, removed))
     try:
         await authorizer.require(action, bucket, "", call, context, new=new)
     except Refused as error:

@@ -61,10 +61,10 @@ def request_condition_keys(
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
         with suppress(Refused):  # invalid lock headers are refused later, by the handler
             facts |= lock_condition_keys(parse_lock_headers(headers, 0 if ORIGINAL in headers else now), now)
-    return facts | tag_condition_keys(_header_tags(operation, headers))
+    return facts | tag_condition_keys(_tags_from_header(operation, headers))
 
 
-def _header_tags(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:
+def _tags_from_header(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:
     """Return the tags in `x-amz-tagging` if the operation writes an object.
 
     A copy ignores that header unless it replaces the tags of its source. Invalid tags are ignored here, because the

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import cast, get_args
 
 from api.core.access.identities import decode_ownership, decode_public_access_block
-from api.core.access.policies.acl import accepts_acl, canned_acl
-from api.core.access.policies.condition_keys import request_tag_keys
+from api.core.access.policies.acl import canned_acl, ownership_allows_acl
+from api.core.access.policies.condition_keys import request_tag_condition_keys
 from api.core.access.policies.public_access import blocks_acl
 from api.core.operations.permissions.bucket_access import ENABLE_ACLS_HINT
 from api.protocols.s3.formats.acl import parse_acl_headers
@@ -57,7 +57,9 @@ class NewBucketAuthorizer:
         context = request.context.with_condition_keys({"s3:locationconstraint": constraint} if constraint else {})
         if tags:
             await authorize_bucket_tagging(self.acls.access.authorizer, "s3:TagResource", request, tags, new=True)
-        await require("s3:CreateBucket", bucket, "", call, context.with_condition_keys(request_tag_keys(tags)))
+        await require(
+            "s3:CreateBucket", bucket, "", call, context.with_condition_keys(request_tag_condition_keys(tags))
+        )
         ownership = _parse_ownership_header(request.headers)
         if ownership is not None:
             await require("s3:PutBucketOwnershipControls", bucket, "", call, context, new=True)
@@ -73,7 +75,7 @@ class NewBucketAuthorizer:
         if not requested.canned or canned_acl(requested.canned, owner) != canned_acl("private", owner):
             await require("s3:PutBucketAcl", bucket, "", call, context, new=True)
         acl = await self.acls.resolve(requested, owner, "", call)
-        if not accepts_acl(ownership or decode_ownership(settings), owner, acl):
+        if not ownership_allows_acl(ownership or decode_ownership(settings), owner, acl):
             message = (
                 f"Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting. {ENABLE_ACLS_HINT}"
             )

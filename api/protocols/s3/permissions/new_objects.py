@@ -79,12 +79,12 @@ class NewObjectAuthorizer:
         if lock is None:
             return None
         if lock == Lock(hold=False):  # some clients send "legal hold off" with every write; it needs no permission
-            return lock if await access.buckets.has_lock(target[0], call) else None
+            return lock if await access.buckets.has_object_lock(target[0], call) else None
         if lock.retention is not None:
             await access.authorizer.require("s3:PutObjectRetention", *target, call, context, new=True)
         if lock.hold:
             await access.authorizer.require("s3:PutObjectLegalHold", *target, call, context, new=True)
-        await access.buckets.require_lock(target[0], call)
+        await access.buckets.require_object_lock(target[0], call)
         return lock
 
     async def _authorize_acl(

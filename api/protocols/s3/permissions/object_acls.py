@@ -33,7 +33,7 @@ class ObjectAclHandlers:
         if rules.ownership == "BucketOwnerEnforced":
             acl = None
         else:
-            owner = self.acls.access.authorizer.owner_of(found.version, found.bucket)
+            owner = self.acls.access.authorizer.object_owner_account(found.version, found.bucket)
         shown = canned_acl("private", owner) if acl is None else effective_acl(rules.block, acl)
         version_id = reported_version_id(found.bucket, found.version)
         return xml_response(write_acl(owner, shown, request.call.principal), *version_headers(version_id))
@@ -49,7 +49,7 @@ class ObjectAclHandlers:
             acl = await self.acls.resolve(requested, rules.owner, rules.owner, call)
             await access.authorizer.check_bucket_rules(request.bucket, call, partial(check_acl_allowed, acl=acl))
         found = await find_version(self.objects, request)
-        owner = rules.owner if enforced else access.authorizer.owner_of(found.version, found.bucket)
+        owner = rules.owner if enforced else access.authorizer.object_owner_account(found.version, found.bucket)
         acl = await self.acls.resolve(parse_requested_acl(request, body, owner), owner, rules.owner, call)
         await access.authorizer.check_bucket_rules(request.bucket, call, partial(check_acl_allowed, acl=acl))
         if enforced:  # ACLs are disabled, so nothing is stored

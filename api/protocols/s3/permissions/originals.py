@@ -12,7 +12,7 @@ from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.policies.actions import IMPORT_VERSIONS
 from api.protocols.s3.formats.locks import parse_boolean_header
-from api.protocols.s3.formats.originals import ORIGINAL, QUIET, parse_original
+from api.protocols.s3.formats.originals import ORIGINAL, QUIET, parse_original_attributes
 from api.protocols.s3.permissions.signed_headers import require_signed_headers
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
@@ -40,7 +40,7 @@ class ImportHeaderAuthorizer:
     meta: AccessMetadata
     authorizer: Authorizer
 
-    async def authorize_and_record(self, request: S3Request) -> None:
+    async def authorize_and_record_headers(self, request: S3Request) -> None:
         """Authorize the `ORIGINAL` and `QUIET` headers, and record their values in the request's `Call`.
 
         Raises Refused: InvalidArgument for an invalid use, AccessDenied, LevelTooLow.
@@ -53,14 +53,14 @@ class ImportHeaderAuthorizer:
                     "CompleteMultipartUpload and a DeleteObject that creates a delete marker"
                 )
                 raise invalid_argument(ORIGINAL, text, message)
-            call.original = parse_original(text)
+            call.original = parse_original_attributes(text)
         call.is_quiet = operation in _OBJECT_CHANGING_OPERATIONS and parse_boolean_header(headers, QUIET)
         if used := [ORIGINAL] * (text is not None) + [QUIET] * call.is_quiet:
             require_signed_headers(request, *used)
             await self.meta.require_level(ORIGINALS_LEVEL, f"The header {used[0]}")
             await self.authorizer.require(IMPORT_VERSIONS, request.bucket, "", call, request.context)
 
-    async def support_status(self, request: S3Request) -> str:
+    async def version_import_support(self, request: S3Request) -> str:
         """Return the value of the `KEEPS_ORIGINALS` response header, which states whether the caller may import
         versions into the bucket."""
         with suppress_refused("LevelTooLow"):

@@ -5,7 +5,7 @@ such a request needs a dedicated permission, in addition to the permissions of t
 """
 
 from api.core.access.authorizer import Authorizer
-from api.protocols.s3.formats.replication import REPLICA, maybe_parse_origin
+from api.protocols.s3.formats.replication import REPLICA, maybe_parse_version_origin
 from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 
@@ -21,7 +21,7 @@ async def authorize_replicated_write(authorizer: Authorizer, request: S3Request)
     Raises Refused: InvalidArgument if the header is invalid or not allowed in this operation, AccessDenied.
     """
     text, operation = request.headers[REPLICA], request.operation
-    origin = maybe_parse_origin(text)
+    origin = maybe_parse_version_origin(text)
     is_change = operation.name in _METADATA_OPERATIONS
     if origin is None or not operation.uses_header(REPLICA) or ("versionId" in request.query and not is_change):
         raise invalid_argument(

@@ -39,7 +39,7 @@ class PathStyleHost(str):
     __slots__ = ()
 
 
-def resolve_address(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
+def resolve_bucket_and_key(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
     """Return the bucket and key that a Host header and a raw path refer to."""
     bucket = bucket_of_host(host, domains)
     if bucket is not None:
@@ -88,10 +88,10 @@ def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str
     in S3's upload responses."""
     host = request.headers.get("host", "")
     folder = "" if bucket_of_host(host, domains) is not None else f"/{quote(bucket)}"
-    return f"{public_scheme(request)}://{host}{folder}/{quote(key, safe='')}"
+    return f"{client_url_scheme(request)}://{host}{folder}/{quote(key, safe='')}"
 
 
-def public_scheme(request: Request) -> str:
+def client_url_scheme(request: Request) -> str:
     """Return the scheme for URLs in a response, preferring the X-Forwarded-Proto header that a TLS proxy sets.
 
     Trusting the header is harmless: a client that forges it only gets a wrong URL.

@@ -43,7 +43,7 @@ def expected_digests(
     InvalidRequest, BadDigest) if the headers are invalid or contradict each other.
     """
     stated = parse_checksum_header(headers)
-    trailing = None if payload is None else _trailer_algorithm(payload)
+    trailing = None if payload is None else _trailer_checksum_algorithm(payload)
     if stated is not None and trailing is not None:
         raise multiple_checksums_error()
     algorithm = trailing if stated is None else stated[0]
@@ -65,7 +65,7 @@ def has_body_checksum(headers: Mapping[str, str], payload: Payload) -> bool:
     """Return whether the request has a Content-MD5 or a checksum header or trailer. The hash in the signature does not
     count."""
     stated = any(name in headers for name in ("content-md5", *_BY_HEADER))
-    return stated or _trailer_algorithm(payload) is not None
+    return stated or _trailer_checksum_algorithm(payload) is not None
 
 
 def content_md5(headers: Mapping[str, str]) -> bytes | None:
@@ -148,7 +148,7 @@ def _parse_checksum_type(text: str | None) -> ChecksumType | None:
     raise Refused("InvalidRequest", "Value for x-amz-checksum-type header is invalid.")
 
 
-def parse_algorithm(text: str) -> ChecksumAlgorithm:
+def parse_checksum_algorithm(text: str) -> ChecksumAlgorithm:
     """Parse the name of a checksum algorithm, ignoring case. Raises Refused (InvalidRequest) if it is not supported."""
     for algorithm in ALGORITHMS:
         if text.upper() == algorithm:
@@ -210,7 +210,7 @@ def _decode_base64(text: str, size: int) -> bytes | None:
     return value if len(value) == size else None
 
 
-def _trailer_algorithm(payload: Payload) -> ChecksumAlgorithm | None:
+def _trailer_checksum_algorithm(payload: Payload) -> ChecksumAlgorithm | None:
     found = [_BY_HEADER[name] for name in payload.announced if name in _BY_HEADER]
     if len(found) > 1:
         raise multiple_checksums_error()

@@ -2,9 +2,9 @@
 
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import expected_digests, has_body_checksum
-from api.protocols.s3.protocol.minio_documents import parse_as_minio
+from api.protocols.s3.protocol.minio_documents import parse_xml_like_minio
 from api.protocols.s3.protocol.request import Payload, S3Request
-from api.runtime.admission.documents import DocumentMemory, document_memory
+from api.runtime.admission.documents import RequestBodyMemoryLimit, document_memory
 from api.runtime.admission.request_slots import LARGE_DOCUMENT_BYTES, acquire_large_document_slot
 from api.runtime.http.digests import ContentDigests, Digester, ExpectedDigests
 from cluster.errors import Refused
@@ -45,7 +45,7 @@ def parse_document(exchange: S3Request, body: bytes, root: str) -> xml.Node:
     """Parse a request body as an XML document with the root element `root`. Raises Refused (MalformedXML) if it is
     invalid."""
     others = _ALTERNATIVE_ROOTS.get(root, ())
-    return parse_as_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
+    return parse_xml_like_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
 
 
 async def read_body(
@@ -80,7 +80,7 @@ async def read_body(
 
 
 async def read_into_buffer(
-    payload: Payload, expected: ExpectedDigests, memory: DocumentMemory, data: bytearray, bytes_max: int
+    payload: Payload, expected: ExpectedDigests, memory: RequestBodyMemoryLimit, data: bytearray, bytes_max: int
 ) -> ContentDigests:
     """Read an entire body into `data`, a buffer of `memory`. Verify and return its digests. Raises the same errors as
     `read_body`."""

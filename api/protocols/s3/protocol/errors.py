@@ -171,7 +171,7 @@ _DEFAULT_CODE_BY_KIND: dict[Kind, str] = {
 _RETRY_AFTER_S = 1
 
 
-def s3_code(error: TrilithError) -> str:
+def s3_error_code(error: TrilithError) -> str:
     """Return the S3 error code for an error."""
     if error.kind == "outcome_unknown":
         return "OutcomeUnknown"
@@ -179,13 +179,13 @@ def s3_code(error: TrilithError) -> str:
     return code if code in STATUS else _DEFAULT_CODE_BY_KIND[error.kind]
 
 
-def logged_code(error: TrilithError) -> str:
+def error_code_for_logs(error: TrilithError) -> str:
     """Return the error code for logs and metrics. It equals the response's code, except that ObjectLocked is not
     reported as AccessDenied."""
-    return error.code if error.code == "ObjectLocked" else s3_code(error)
+    return error.code if error.code == "ObjectLocked" else s3_error_code(error)
 
 
-def s3_message(error: TrilithError) -> str:
+def s3_error_message(error: TrilithError) -> str:
     """Return the message for the S3 response to an error."""
     if error.code == "Unauthorized":  # the original message mentions headers of the REST API
         return "Access Denied"
@@ -193,7 +193,7 @@ def s3_message(error: TrilithError) -> str:
         return f"{OBJECT_LOCKED_MESSAGE}: {error.message}"
     if error.code == "NoObjectLock":
         return "Bucket is missing Object Lock Configuration"
-    return MESSAGES.get(s3_code(error), error.message)
+    return MESSAGES.get(s3_error_code(error), error.message)
 
 
 def invalid_argument(name: str, value: str, message: str) -> Refused:
@@ -205,7 +205,7 @@ def error_response(
     error: TrilithError, request_id: str, host_id: str, resource: str, *, head: bool = False
 ) -> Response:
     """Return the S3 response for an error. With `head`, it has no body. `resource` is the raw path of the request."""
-    code = s3_code(error)
+    code = s3_error_code(error)
     status = STATUS[code]
     headers = [("content-type", "application/xml"), ("x-error-code", code)]
     detail = error.detail or {}
@@ -218,14 +218,14 @@ def error_response(
     named = [(_DETAIL_ELEMENTS.get(name, name), _PREFIXES.get(name, "") + value) for name, value in detail.items()]
     elements = [
         xml.element("Code", code),
-        xml.element("Message", xml.replace_invalid_characters(s3_message(error))),
+        xml.element("Message", xml.replace_invalid_characters(s3_error_message(error))),
         *(xml.element(name, xml.replace_invalid_characters(value)) for name, value in named if name[:1].isupper()),
         xml.element("Resource", resource),
         xml.element("RequestId", request_id),
         xml.element("HostId", host_id),
     ]
     body = xml.document("Error", elements, namespace=False)
-    return Response(status, tuple(headers), body, length=len(body), error_code=logged_code(error))
+    return Response(status, tuple(headers), body, length=len(body), error_code=error_code_for_logs(error))
 
 
 _DETAIL_HEADERS = {

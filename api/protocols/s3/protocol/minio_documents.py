@@ -26,7 +26,7 @@ where these elements have no meaning."""
 _EMPTY_IF_MISSING = {"Tagging": "TagSet", "Tag": "Value"}
 
 
-def parse_as_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.Node:
+def parse_xml_like_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.Node:
     """Parse an XML document as leniently as MinIO, and normalize it. Whitespace may precede the declaration, and the
     NUL terminator of a C string may follow the root."""
     if b"\0" not in body[:4]:  # do not strip UTF-16, whose characters contain NUL bytes

@@ -15,6 +15,6 @@ def empty_response(*headers: tuple[str, str]) -> Response:
     return Response(200, headers, length=0)
 
 
-def no_content(*headers: tuple[str, str]) -> Response:
+def no_content_response(*headers: tuple[str, str]) -> Response:
     """Return a 204 No Content response."""
     return Response(204, headers)

@@ -25,15 +25,15 @@ _WITHOUT_QUERY = {
 }
 
 
-def _subresources(*, served: bool) -> frozenset[str]:
+def _subresource_parameters(*, served: bool) -> frozenset[str]:
     """Return the query parameters that select an implemented (`served`) or unimplemented operation. `id` is excluded,
     because it selects a configuration and not an operation."""
     found = [operation for operation in OPERATIONS if (operation.support != "not implemented") == served]
     return frozenset(name for operation in found for name in operation.query) - {"id"}
 
 
-_IMPLEMENTED_SUBRESOURCES = _subresources(served=True)
-_UNIMPLEMENTED_SUBRESOURCES = (_subresources(served=False) - _IMPLEMENTED_SUBRESOURCES) | {
+_IMPLEMENTED_SUBRESOURCES = _subresource_parameters(served=True)
+_UNIMPLEMENTED_SUBRESOURCES = (_subresource_parameters(served=False) - _IMPLEMENTED_SUBRESOURCES) | {
     "events",
     "lambdaArn",
     "replication-metrics",

@@ -54,7 +54,7 @@ _NO_EFFECT: Mapping[str, str] = {
 describes the only supported behaviour."""
 
 
-def not_implemented(what: str) -> Refused:
+def not_implemented_error(what: str) -> Refused:
     """Return the NotImplemented error for the feature `what`."""
     return Refused("NotImplemented", f"Your request needs {what}, which is not implemented.")
 
@@ -65,21 +65,21 @@ def check_request_supported(operation: Operation, request: Request) -> None:
     Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass) otherwise.
     """
     if operation.support == "not implemented":
-        raise not_implemented(operation.name)
+        raise not_implemented_error(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object cannot be written partially")
-    for name in _headers_to_check(*request.headers):
+    for name in _possibly_unsupported_headers(*request.headers):
         if operation.name in _OPERATIONS_BY_EXTENSION.get(name, ()) or (
             name == SNOWBALL and not _REPLICATION_HEADERS.isdisjoint(request.headers)
         ):
             continue  # an extension that is supported here, or the metadata of a replicated or imported object
         check_header_supported(name, request.headers[name], operation)
         if name.startswith(_CONDITION) and not operation.uses_header(name) and operation.method not in ("GET", "HEAD"):
-            raise not_implemented(f"the conditional header {name[:80]!r} in {operation.name}")
+            raise not_implemented_error(f"the conditional header {name[:80]!r} in {operation.name}")
 
 
 @lru_cache(maxsize=32)  # cached because a client sends the same header names with every request
-def _headers_to_check(*names: str) -> tuple[str, ...]:
+def _possibly_unsupported_headers(*names: str) -> tuple[str, ...]:
     return tuple(filter(_MAY_BE_REFUSED.match, names))
 
 
@@ -88,7 +88,7 @@ def check_header_supported(name: str, value: str, operation: Operation) -> None:
     otherwise."""
     is_read = operation.method in ("GET", "HEAD")
     if name.startswith(_MINIO_READ_HEADERS if is_read else _MINIO_HEADER_PREFIXES) and value.lower() != "false":
-        raise not_implemented(f"the MinIO header {name[:80]!r} in this operation")
+        raise not_implemented_error(f"the MinIO header {name[:80]!r} in this operation")
     if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.uses_header(name)):
@@ -100,4 +100,4 @@ def check_header_supported(name: str, value: str, operation: Operation) -> None:
         raise Refused("InvalidArgument", message, detail={"ArgumentName": name[:80]})
     for prefix, feature in _FEATURES.items():
         if name.startswith(prefix):
-            raise not_implemented(feature)
+            raise not_implemented_error(feature)

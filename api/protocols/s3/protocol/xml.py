@@ -106,18 +106,18 @@ class Node:
         return None if found is None else found.text
 
 
-def check_children(node: Node, *names: str) -> None:
+def check_child_names(node: Node, *names: str) -> None:
     """Check that every child of the element has one of these names. Raises Refused (MalformedXML) otherwise."""
     for child in node.children:
         if child.name not in names:
-            raise malformed(f"{node.name} must not contain {child.name[:80]!r}, only {', '.join(names)}")
+            raise malformed_error(f"{node.name} must not contain {child.name[:80]!r}, only {', '.join(names)}")
 
 
 def required_child(node: Node, name: str) -> Node:
     """Return the only child with this name. Raises Refused (MalformedXML) if there is none, or more than one."""
     found = optional_child(node, name)
     if found is None:
-        raise malformed(f"the element {node.name} must contain the element {name}")
+        raise malformed_error(f"the element {node.name} must contain the element {name}")
     return found
 
 
@@ -125,11 +125,11 @@ def optional_child(node: Node, name: str) -> Node | None:
     """Return the child with this name, or None. Raises Refused (MalformedXML) if there is more than one."""
     found = node.all(name)
     if len(found) > 1:
-        raise malformed(f"{node.name} must have at most one {name}, it has {len(found)}")
+        raise malformed_error(f"{node.name} must have at most one {name}, it has {len(found)}")
     return found[0] if found else None
 
 
-def malformed(why: str) -> Refused:
+def malformed_error(why: str) -> Refused:
     """Return the MalformedXML error for a request body, with `why` as the reason."""
     return Refused("MalformedXML", f"The XML you provided was not well-formed or did not validate: {why}")
 
@@ -148,9 +148,9 @@ def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True
         try:
             found = _build_tree(body, expat.ParserCreate("UTF-8", separator))
         except expat.ExpatError as error:
-            raise malformed(str(error)) from None
+            raise malformed_error(str(error)) from None
     if found is None or (found.name != root and found.name not in other_roots):
-        raise malformed(f"the root element must be {root}")
+        raise malformed_error(f"the root element must be {root}")
     found.name = root
     return found
 
@@ -166,7 +166,7 @@ def _build_tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
     for start in range(0, len(body), _FEED_BYTES):
         parser.Parse(body[start : start + _FEED_BYTES], False)
         if min(start + _FEED_BYTES, len(body)) - parser.CurrentByteIndex > TOKEN_BYTES_MAX:
-            raise malformed(f"an XML tag is larger than {TOKEN_BYTES_MAX} bytes")
+            raise malformed_error(f"an XML tag is larger than {TOKEN_BYTES_MAX} bytes")
     parser.Parse(b"", True)
     return builder.root
 
@@ -184,9 +184,9 @@ class _TreeBuilder:
     def start(self, name: str, attributes: dict[str, str]) -> None:
         self._count += 1
         if self._count > ELEMENTS_MAX:
-            raise malformed(f"the document has more than {ELEMENTS_MAX} elements")
+            raise malformed_error(f"the document has more than {ELEMENTS_MAX} elements")
         if len(self._open) >= DEPTH_MAX:
-            raise malformed(f"the document is nested more than {DEPTH_MAX} elements deep")
+            raise malformed_error(f"the document is nested more than {DEPTH_MAX} elements deep")
         node = Node(
             _strip_namespace(name), attributes={_strip_namespace(key): value for key, value in attributes.items()}
         )
@@ -205,7 +205,7 @@ class _TreeBuilder:
         self._open[-1][1].append(text)
 
     def doctype(self, *_args: object) -> None:
-        raise malformed("a DOCTYPE is not allowed")
+        raise malformed_error("a DOCTYPE is not allowed")
 
 
 def _strip_namespace(name: str) -> str:

@@ -29,17 +29,19 @@ _ELEMENTS = ("ID", "AllowedMethod", "AllowedOrigin", "AllowedHeader", "ExposeHea
 def parse_configuration(document: xml.Node) -> CorsRules:
     """Parse the rules of a `CORSConfiguration` document. Raises Refused (MalformedXML, InvalidRequest) if it is
     invalid."""
-    xml.check_children(document, "CORSRule")
+    xml.check_child_names(document, "CORSRule")
     if not 1 <= len(document.children) <= RULES_MAX:
-        raise xml.malformed(f"a CORS configuration must have 1 to {RULES_MAX} rules, not {len(document.children)}")
+        raise xml.malformed_error(
+            f"a CORS configuration must have 1 to {RULES_MAX} rules, not {len(document.children)}"
+        )
     return tuple(_parse_rule(node) for node in document.children)
 
 
 def _parse_rule(node: xml.Node) -> CorsRule:
-    xml.check_children(node, *_ELEMENTS)
+    xml.check_child_names(node, *_ELEMENTS)
     named = {name: tuple(child.text for child in node.all(name)) for name in _ELEMENTS}
     if not named["AllowedMethod"] or not named["AllowedOrigin"]:
-        raise xml.malformed("a CORSRule must have an AllowedMethod and an AllowedOrigin")
+        raise xml.malformed_error("a CORSRule must have an AllowedMethod and an AllowedOrigin")
     for method in named["AllowedMethod"]:
         if method not in METHODS:
             raise _invalid_request_error(
@@ -51,9 +53,9 @@ def _parse_rule(node: xml.Node) -> CorsRule:
             _check_origin_or_header(name, text)
     identifier, age = xml.optional_child(node, "ID"), xml.optional_child(node, "MaxAgeSeconds")
     if identifier is not None and len(identifier.text) > ID_CHARACTERS_MAX:
-        raise xml.malformed(f"the ID of a CORS rule must not exceed {ID_CHARACTERS_MAX} characters")
+        raise xml.malformed_error(f"the ID of a CORS rule must not exceed {ID_CHARACTERS_MAX} characters")
     if age is not None and _AGE.fullmatch(age.text.strip()) is None:
-        raise xml.malformed(f"MaxAgeSeconds must be a number of seconds, not {age.text[:40]!r}")
+        raise xml.malformed_error(f"MaxAgeSeconds must be a number of seconds, not {age.text[:40]!r}")
     return CorsRule(
         methods=named["AllowedMethod"],
         origins=named["AllowedOrigin"],

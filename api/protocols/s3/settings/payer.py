@@ -9,10 +9,10 @@ _ROOT = "RequestPaymentConfiguration"
 
 
 def _parse_payer(document: xml.Node) -> str:
-    xml.check_children(document, "Payer")
+    xml.check_child_names(document, "Payer")
     payer = xml.required_child(document, "Payer").text
     if payer not in ("BucketOwner", "Requester"):
-        raise xml.malformed(f"Payer must be BucketOwner or Requester, not {payer[:40]!r}")
+        raise xml.malformed_error(f"Payer must be BucketOwner or Requester, not {payer[:40]!r}")
     return payer
 
 

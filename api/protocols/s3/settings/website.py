@@ -15,10 +15,10 @@ _CONDITION = ("KeyPrefixEquals", "HttpErrorCodeReturnedEquals")
 
 def _parse_website(document: xml.Node) -> Website:
     names = ("IndexDocument", "ErrorDocument", "RoutingRules", "RedirectAllRequestsTo")
-    xml.check_children(document, *names)
+    xml.check_child_names(document, *names)
     index, error, rules, everything = (xml.optional_child(document, name) for name in names)
     if rules is not None:
-        xml.check_children(rules, "RoutingRule")
+        xml.check_child_names(rules, "RoutingRule")
     website = Website(
         index=None if index is None else xml.required_child(index, "Suffix").text,
         error=None if error is None else xml.required_child(error, "Key").text,
@@ -29,7 +29,7 @@ def _parse_website(document: xml.Node) -> Website:
 
 
 def _parse_routing_rule(node: xml.Node) -> Rule:
-    xml.check_children(node, "Condition", "Redirect")
+    xml.check_child_names(node, "Condition", "Redirect")
     condition = xml.optional_child(node, "Condition")
     prefix, error = (None, None) if condition is None else _child_texts(condition, *_CONDITION)
     return Rule(_parse_redirect(xml.required_child(node, "Redirect")), prefix, _parse_status_code(error))
@@ -41,7 +41,7 @@ def _parse_redirect(node: xml.Node) -> Redirect:
 
 
 def _child_texts(node: xml.Node, *names: str) -> list[str | None]:
-    xml.check_children(node, *names)
+    xml.check_child_names(node, *names)
     return [None if (child := xml.optional_child(node, name)) is None else child.text for name in names]
 
 
@@ -61,15 +61,17 @@ def _write_website(website: Website) -> bytes:
     everything = website.redirect_all
     elements = [
         "" if everything is None else _redirect_element("RedirectAllRequestsTo", everything),
-        _group_unless_empty("IndexDocument", xml.optional_element("Suffix", website.index)),
-        _group_unless_empty("ErrorDocument", xml.optional_element("Key", website.error)),
-        _group_unless_empty("RoutingRules", *map(_rule_element, website.rules)),
+        _xml_element_unless_empty("IndexDocument", xml.optional_element("Suffix", website.index)),
+        _xml_element_unless_empty("ErrorDocument", xml.optional_element("Key", website.error)),
+        _xml_element_unless_empty("RoutingRules", *map(_rule_element, website.rules)),
     ]
     return xml.document(_ROOT, elements)
 
 
 def _rule_element(rule: Rule) -> str:
-    condition = _group_unless_empty("Condition", *map(xml.optional_element, _CONDITION, (rule.prefix, rule.error)))
+    condition = _xml_element_unless_empty(
+        "Condition", *map(xml.optional_element, _CONDITION, (rule.prefix, rule.error))
+    )
     return xml.group("RoutingRule", condition, _redirect_element("Redirect", rule.redirect))
 
 
@@ -78,7 +80,7 @@ def _redirect_element(name: str, to: Redirect) -> str:
     return xml.group(name, *map(xml.optional_element, _REDIRECT, values))
 
 
-def _group_unless_empty(name: str, *inner: str) -> str:
+def _xml_element_unless_empty(name: str, *inner: str) -> str:
     return xml.group(name, *inner) if any(inner) else ""
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from api.protocols.origin.addresses import (
     ObjectPortListener,
-    certificate_to_trust,
+    certificate_for_edge_to_trust,
     default_origin_urls,
     origin_urls_for_token,
     public_listener,
@@ -42,7 +42,7 @@ async def test_a_token_works_until_its_edge_is_removed():
         assert "never" in (await site.trilith("edge", "list")).stdout
 
         for hits in (3, 4):  # the second report comes too soon
-            await register.store_report("lisbon", EdgeReport(hits=hits, misses=1), deadline)
+            await register.store_edge_report("lisbon", EdgeReport(hits=hits, misses=1), deadline)
             register._reported_at["lisbon"] = deadline
         assert "75.0%" in (await site.trilith("edge", "ls")).stdout
         operator = site.cluster.apps.operator
@@ -84,7 +84,7 @@ def test_the_origins_are_the_hosts_or_the_names_of_the_certificate(tmp_path):
         "https://10.0.0.9:1",
     )
     assert default_origin_urls(ObjectPortListener("::", 1, chain), ["10.0.0.9", *hosts]) == ("https://10.0.0.9:1",)
-    assert ("PRIVATE" in chain.read_text(), "PRIVATE" in certificate_to_trust(chain)) == (True, False)
+    assert ("PRIVATE" in chain.read_text(), "PRIVATE" in certificate_for_edge_to_trust(chain)) == (True, False)
 
 
 def test_a_token_leads_to_the_public_port_and_trusts_the_ca_of_the_cluster(tmp_path):
@@ -93,7 +93,7 @@ def test_a_token_leads_to_the_public_port_and_trusts_the_ca_of_the_cluster(tmp_p
     add_certificate_names(folder, ["10.0.0.1"])
     listener = public_listener(config, "api-1", 9000)
     assert default_origin_urls(listener, ["10.0.0.1"]) == ("https://10.0.0.1:9000",)
-    assert certificate_to_trust(listener.ca_certificate) == (folder / CA_CERTIFICATE).read_text()
+    assert certificate_for_edge_to_trust(listener.ca_certificate) == (folder / CA_CERTIFICATE).read_text()
 
 
 @pytest.mark.parametrize(

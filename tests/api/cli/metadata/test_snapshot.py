@@ -14,7 +14,7 @@ from chunkd.store.layout import format_disk, read_format
 from cluster.config import FILE_NAME, TcpAddress, load, parse_address
 from cluster.disk import lock_folder
 from cluster.exit_codes import CommandExit
-from cluster.identity import make_cluster_key, make_credentials, read_cluster_key, read_credentials
+from cluster.identity import make_cluster_key, make_root_key_file, read_cluster_key, read_credentials
 from cluster.local.restored import RESTORED_FILE
 from cluster.local.supervisor import hold_supervisor_lock
 from cluster.sealing import Sealer
@@ -46,7 +46,7 @@ def old(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a snapshot `file`, the `cluster.key` of its users' secrets, and the root's `credentials.json`."""
     folder = tmp_path_factory.mktemp("old")
     make_cluster_key(folder / "cluster.key")
-    make_credentials(folder / "credentials.json")
+    make_root_key_file(folder / "credentials.json")
     sealer = Sealer(read_cluster_key(folder / "cluster.key"))
     good = AccessKey("GOODKEY", "ann", sealer.seal("x", "GOODKEY"))
     bad = AccessKey("BADKEY", "ann", sealer.seal("x", "ANOTHERKEY"))
@@ -90,7 +90,7 @@ def test_with_the_old_key_files_only_undecryptable_keys_are_lost(old: Path, tmp_
 def test_existing_key_files_in_the_folder_are_kept(old: Path, tmp_path: Path) -> None:
     (tmp_path / "new").mkdir()
     shutil.copy(old / "cluster.key", tmp_path / "new" / "cluster.key")
-    make_credentials(tmp_path / "new" / "credentials.json")
+    make_root_key_file(tmp_path / "new" / "credentials.json")
     refused = restore(old, tmp_path / "new", "--credentials-file", old / "credentials.json", code=CommandExit.REFUSED)
     assert refused["error"]["code"] == "KeyDiffers"
     assert not (tmp_path / "new" / "meta-1").exists()

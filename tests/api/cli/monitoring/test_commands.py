@@ -10,13 +10,13 @@ from click.testing import CliRunner, Result
 
 from api.cli.main import main
 from api.cli.monitoring import commands
-from api.cli.monitoring.commands import find_scrape_targets, unreachable_targets
+from api.cli.monitoring.commands import find_scrape_targets, unreachable_scrape_targets
 from api.host.joining.invitation import config_for_joining_host
 from api.operator.admin.hosts.locations import MemberLocation
-from api.operator.metrics.token import derived_tokens
+from api.operator.metrics.token import derive_metrics_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
-from cluster.identity import make_cluster_key, make_credentials, read_token
+from cluster.identity import make_cluster_key, make_root_key_file, read_token
 from cluster.local import hosts
 from cluster.local.endpoints import Endpoints, write_endpoints
 from cluster.ports import listens_on_all_addresses
@@ -80,7 +80,7 @@ def test_it_is_known_where_a_port_listens(host: str, is_open: bool) -> None:
     with socket.create_server((host, 0)) as server:
         port = server.getsockname()[1]
         assert listens_on_all_addresses(port) == is_open
-        assert unreachable_targets([f"127.0.0.1:{port}"]) == []
+        assert unreachable_scrape_targets([f"127.0.0.1:{port}"]) == []
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def cluster_in(folder: Path, operator: str, listen: str = "unix:m") -> None:
     member = MemberConfig(name="meta-1", slot=1, incarnation="1", listen=listen, directory="m")
     config = Config(format=1, cluster_id="c", member=(member,), api=(ApiConfig(name="api-1"),))
     (folder / FILE_NAME).write_text(dump(config))
-    make_credentials(folder / "credentials.json")
+    make_root_key_file(folder / "credentials.json")
     make_cluster_key(folder / "cluster.key")
     write_endpoints(folder, Endpoints(object=f"http://{operator}", operator=f"http://{operator}"))
 
@@ -114,7 +114,7 @@ def test_the_token_is_created_once_and_obstacles_are_reported(tmp_path: Path, cl
     assert f'credentials_file: "{tmp_path}/metrics.token"' in done.stdout
     for message in (f"created {tmp_path}/metrics.token", "listens on loopback only", "hosts may be missing"):
         assert message in done.stderr
-    assert unreachable_targets([closed_port]) == [closed_port]
+    assert unreachable_scrape_targets([closed_port]) == [closed_port]
     token = read_token(tmp_path / "metrics.token")
     again = scrape_config(tmp_path)
     assert again.stdout == done.stdout
@@ -127,13 +127,13 @@ def test_only_a_derived_token_follows_the_cluster_key(tmp_path: Path, closed_por
     cluster_in(tmp_path, closed_port, "tcp:127.0.0.1:0")
     config, file = load(tmp_path / FILE_NAME), tmp_path / "metrics.token"
     scrape_config(tmp_path)
-    [first] = derived_tokens(config)
+    [first] = derive_metrics_tokens(config)
     assert read_token(file) == first
     file.chmod(0o640)
     (tmp_path / "cluster.key").unlink()
     make_cluster_key(tmp_path / "cluster.key")
     assert f"renewed {file}" in scrape_config(tmp_path).stderr
-    assert [read_token(file)] == derived_tokens(config) != [first]
+    assert [read_token(file)] == derive_metrics_tokens(config) != [first]
     assert file.stat().st_mode & 0o777 == 0o640
     file.write_text("x" * 40)
     assert scrape_config(tmp_path).exit_code == 0

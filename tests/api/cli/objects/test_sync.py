@@ -222,8 +222,9 @@ async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
 async def test_a_backup_replaces_a_newer_object_of_the_same_size(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    created_s = module._created_s
-    monkeypatch.setattr(module, "_created_s", lambda entry: created_s(entry) + 3600)  # all files are an hour older
+    created_s = module._object_creation_time_s
+    # All files are an hour older.
+    monkeypatch.setattr(module, "_object_creation_time_s", lambda entry: created_s(entry) + 3600)
     async with commands() as (trilith, cluster):
         await cluster.put("/objects/a", b"good")
         await trilith("sync", "--delete", "default", str(tmp_path))
@@ -319,9 +320,9 @@ def test_which_side_is_the_folder(
     Path("tree").mkdir()
     if upload is None:
         with pytest.raises(module.click.UsageError, match=r"write \./FOLDER"):
-            module._is_upload(source, target)
+            module._is_upload_direction(source, target)
     else:
-        assert module._is_upload(source, target) is upload
+        assert module._is_upload_direction(source, target) is upload
 
 
 async def test_objects_are_found_and_counted(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.cli.users.iam import IamClient
-from api.core.access.external import iam_name_for_external, iam_path_for_external
+from api.core.access.external import iam_name_for_external_identity, iam_path_for_external_identity
 from cluster.config import FILE_NAME, dump
 from cluster.local.endpoints import Endpoints, write_endpoints
 from tests.api.cli.served import NO_KEYS, Trilith
@@ -58,7 +58,7 @@ async def test_a_user_gets_permissions_later_and_keeps_its_key(tmp_path):
 
 
 async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
-    name, path = iam_name_for_external(dn := "uid=bob,dc=example"), iam_path_for_external(dn)
+    name, path = iam_name_for_external_identity(dn := "uid=bob,dc=example"), iam_path_for_external_identity(dn)
 
     def create():
         with IamClient(str(tmp_path), None) as iam:

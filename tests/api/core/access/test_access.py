@@ -17,7 +17,7 @@ from api.core.access.keyring import CACHE_MAX, CACHE_S, CachedKey, Keyring
 from api.core.access.principal import ANONYMOUS, Context, Principal
 from api.core.operations.commits import Commits, commit, read
 from api.core.operations.names import is_possible_bucket_name
-from api.core.operations.users import NewKey, NewUser, Users
+from api.core.operations.users import NewAccessKeyParameters, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
@@ -292,7 +292,13 @@ async def test_a_secret_sealed_under_another_cluster_key_is_said_and_never_taken
 async def test_secrets_are_in_no_repr() -> None:
     door = Door()
     known = await door.find("ANNKEY")
-    shown = [known, ROOT_KEY, door.keyring, door.authenticator, NewUser("ann", NewKey(secret_key=SECRET))]
+    shown = [
+        known,
+        ROOT_KEY,
+        door.keyring,
+        door.authenticator,
+        NewUser("ann", NewAccessKeyParameters(secret_key=SECRET)),
+    ]
     assert not any(SECRET in repr(one) or "s:e" in repr(one) for one in shown)
 
 
@@ -355,15 +361,15 @@ async def test_a_batch_is_accepted_by_known_rules_and_refused_only_by_those_of_t
     gated = Gated()
     deletions = ("s3:DeleteObject", "s3:DeleteObjectVersion")
     with pytest.raises(Refused, match="needs a key"):
-        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any_of_actions(deletions, "anns", call_of(ANONYMOUS))
     gated.share("s3:DeleteObject")
     gated.meta.queries.clear()
     for _ in range(3):
-        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any_of_actions(deletions, "anns", call_of(ANONYMOUS))
     assert gated.meta.queries == [GetBucketAccess("anns")]
     gated.share("s3:GetObject")
     with pytest.raises(Refused, match="needs a key"):
-        await gated.authorizer.authorize_any(deletions, "anns", call_of(ANONYMOUS))
+        await gated.authorizer.authorize_any_of_actions(deletions, "anns", call_of(ANONYMOUS))
 
 
 async def test_a_bucket_with_another_owner_is_the_new_owners_at_once() -> None:

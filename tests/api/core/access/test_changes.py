@@ -150,7 +150,11 @@ def random_decision(draw: Random) -> Decide:
         async def find() -> Resource:
             try:
                 found = await process.gate.read(GetEntity(target), call)
-                seen[:] = [found.user, found.group, [one.text for one in await process.gate.policies_of(target, call)]]
+                seen[:] = [
+                    found.user,
+                    found.group,
+                    [one.text for one in await process.gate.read_entity_policies(target, call)],
+                ]
             except Refused:
                 seen.clear()
             return Resource("*", {})
@@ -186,7 +190,7 @@ async def test_a_decision_that_is_not_voided_equals_deciding_again(seeds: int) -
                 decide, call, seen = one
                 commits = await maybe_commit(meta, Touch(), call, None) is not None
                 await meta.read(GetSpace(), deadline=call.deadline)
-                assert call.authorization.is_unchanged(meta, call.authorization.revision) == commits, seed
+                assert call.authorization.are_rules_unchanged_since(meta, call.authorization.revision) == commits, seed
                 again = await verdict(decide, Process(meta))
                 assert again == seen or not commits, seed
                 counts["kept" if commits else "voided" if again == seen else "revoked"] += 1

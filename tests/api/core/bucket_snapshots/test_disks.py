@@ -7,7 +7,7 @@ from api.operator.admin.check import replicas
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import reconciler
 from metaraft.check.references import find_wrong_counters
-from metaraft.protocol.bucket_snapshots import Point, alias_of
+from metaraft.protocol.bucket_snapshots import Point, bucket_alias_for_past_state
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands.bucket_snapshots import AddSnapshot
 from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
@@ -45,7 +45,7 @@ class Kept(Stripes):
         await settled(o, 1)
         await self.repair()
         taken = await self.commit(AddSnapshot("bucket", "kept"))
-        self.alias = alias_of((await o.find("whole")).bucket, Point(taken.snapshot.revision))
+        self.alias = bucket_alias_for_past_state((await o.find("whole")).bucket, Point(taken.snapshot.revision))
         await o.put("whole", b"overwritten")
         await delete(o, "parts")
         await self.collect()
@@ -54,7 +54,7 @@ class Kept(Stripes):
         """Delete all that nothing references."""
         for node in self.o.disks.clients:
             await self.steward.rounds(2)
-            await OrphanSweep(self.o.meta, self.o.disks.nodes, self.o.disks.config.timings).sweep(node)
+            await OrphanSweep(self.o.meta, self.o.disks.nodes, self.o.disks.config.timings).delete_orphans_on_disk(node)
 
     def files(self, disk):
         chunk_ids = [bytes.fromhex(name) for name, row in rows(self.o).items() if self.ids[disk] in row.holders]

@@ -39,7 +39,7 @@ class TieredCluster:
         """The disks that the rows name for an object and that have the file; a disk once for each of its files."""
         found = await self.read(GetObject("default", key))
         files = {one.fragment_id: one.holders for stripe in found.stripes for one in stripe.fragments} or found.holders
-        nodes = self.cluster.apps.nodes.responding()
+        nodes = self.cluster.apps.nodes.responding_daemons()
         wanted = {node: [one for one, holders in files.items() if node.disk_id in holders] for node in nodes}
         there = await find_replicas(wanted, trio.current_time() + TIMEOUT_S)
         return sorted(int.from_bytes(disk_id) for disk_id, some in there.items() for _ in some)

@@ -139,9 +139,9 @@ async def test_a_replica_and_a_zip_file_have_the_content():
 
 def test_a_seal_covers_the_frames():
     key, size = ObjectKey(), FRAME_BYTES + 100
-    ref = ChunkRef(bytes(32), 0, size, Frames.from_lengths(size, (70, 30)))
+    ref = ChunkRef(bytes(32), 0, size, Frames.from_frame_lengths(size, (70, 30)))
     _, _, seal = PartWriteAttempt(key, 1).finish(size, [ref], bytes(16), {})
-    assert key.open_part(1, size, [ref], seal).md5 == bytes(16)
-    for stored in (100, Frames.from_lengths(size, (71, 29)), Frames.from_lengths(size + 1, (70, 30))):
+    assert key.decrypt_part_secret(1, size, [ref], seal).md5 == bytes(16)
+    for stored in (100, Frames.from_frame_lengths(size, (71, 29)), Frames.from_frame_lengths(size + 1, (70, 30))):
         with pytest.raises(Corrupt):
-            key.open_part(1, size, [replace(ref, stored=stored)], seal)
+            key.decrypt_part_secret(1, size, [replace(ref, stored=stored)], seal)

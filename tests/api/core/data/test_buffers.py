@@ -64,7 +64,7 @@ async def test_memory_that_is_set_aside_is_not_mapped():
     buffer.view[0] = 1
     buffer.release()
     async with pool.reserve_memory(64 * MIB):
-        assert (pool.lent_bytes, pool._spare_bytes()) == (16 * MIB, 0)
+        assert (pool.lent_bytes, pool._unused_mapped_bytes()) == (16 * MIB, 0)
     assert pool.lent_bytes == 0
 
 
@@ -138,7 +138,7 @@ async def test_memory_is_reused_and_spare_buffers_count_as_used() -> None:
     while (one := pool.maybe_acquire_nowait(SMALL_BYTES)) is not None:
         one.view[0] = 1
         small.append(one)
-        assert pool.lent_bytes + pool._spare_bytes() <= 4 * CHUNK_BYTES
+        assert pool.lent_bytes + pool._unused_mapped_bytes() <= 4 * CHUNK_BYTES
 
 
 def test_a_pool_too_small_for_two_chunks_is_refused() -> None:
@@ -179,8 +179,8 @@ async def test_memory_that_was_not_needed_between_two_trims_is_returned() -> Non
 
     for count, kept in ((3, 3), (1, 1), (2, 2), (0, 0)):
         await use(count)
-        await pool.trim()
-        assert pool._spare_bytes() == kept * CHUNK_BYTES
+        await pool.unmap_idle_buffers()
+        assert pool._unused_mapped_bytes() == kept * CHUNK_BYTES
 
 
 async def test_spare_memory_of_another_size_makes_way() -> None:
@@ -189,7 +189,7 @@ async def test_spare_memory_of_another_size_makes_way() -> None:
         held = [await pool.acquire(size) for _ in range(count)]
         for buffer in held:
             buffer.view[0] = 1
-        assert pool.lent_bytes + pool._spare_bytes() <= pool.bytes_max
+        assert pool.lent_bytes + pool._unused_mapped_bytes() <= pool.bytes_max
         for buffer in held:
             buffer.release()
 

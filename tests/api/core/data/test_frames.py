@@ -7,8 +7,8 @@ import zstandard
 
 from api.core.data import frames as module
 from api.core.data.frame_sink import DecompressingSink
-from api.core.data.frames import FrameReader, compress, may_shrink
-from chaos.fuzz.mutations import mutate_bytes, split_randomly
+from api.core.data.frames import FrameReader, compress, may_be_compressible
+from chaos.fuzz.mutations import mutate_bytes, split_bytes_randomly
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES, MIB
 from metaraft.protocol.compression import FRAME_BYTES, Frames
@@ -23,9 +23,9 @@ def compressed(content):
 
 def read(frames, stored, start, stop, random):
     reader, pieces = FrameReader(frames, start, stop), []
-    for piece in split_randomly(random, stored[slice(*frames.stored_range(start, stop))]):
+    for piece in split_bytes_randomly(random, stored[slice(*frames.stored_byte_range(start, stop))]):
         reader.feed(piece)
-        while reader.has_content:
+        while reader.has_content_to_read:
             pieces.append(reader.read_nowait())
     return b"".join(pieces)
 
@@ -50,9 +50,9 @@ def test_what_does_not_shrink_enough_is_stored_as_it_is():
 
 def test_the_sample_finds_each_run_of_text_that_could_save_enough():
     noise = NOISE * (CHUNK_BYTES // len(NOISE))
-    assert not may_shrink(memoryview(noise))
+    assert not may_be_compressible(memoryview(noise))
     for at in (*range(0, MIB, FRAME_BYTES), CHUNK_BYTES - MIB):
-        assert may_shrink(memoryview(noise[:at] + bytes(MIB) + noise[at + MIB :]))
+        assert may_be_compressible(memoryview(noise[:at] + bytes(MIB) + noise[at + MIB :]))
 
 
 def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
@@ -74,7 +74,7 @@ def test_a_compressor_that_changes_a_byte_is_caught(monkeypatch):
 def test_a_frame_with_another_size_or_without_a_checksum_is_not_decompressed(size, options):
     stored = zstandard.ZstdCompressor(**{"write_checksum": True} | options).compress(bytes(size))
     with pytest.raises(Corrupt, match="does not declare"):
-        read(Frames.from_lengths(5000, [len(stored)]), stored, 0, 5000, Random(1))
+        read(Frames.from_frame_lengths(5000, [len(stored)]), stored, 0, 5000, Random(1))
 
 
 @pytest.mark.parametrize("rounds", [500, pytest.param(100_000, marks=pytest.mark.soak)])
@@ -87,7 +87,9 @@ def test_damaged_frames_and_lengths_give_the_content_or_an_error(rounds):
         which = random.randrange(3)
         pieces[which] = mutate_bytes(random, pieces[which], tokens)
         changed = (
-            Frames(len(content), pieces[2]) if which == 2 else Frames.from_lengths(len(content), map(len, pieces[:2]))
+            Frames(len(content), pieces[2])
+            if which == 2
+            else Frames.from_frame_lengths(len(content), map(len, pieces[:2]))
         )
         chunk = pieces[0] + pieces[1]
         # A frame of full length is content, and only the hashes of its blocks protect it.

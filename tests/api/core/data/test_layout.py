@@ -1,13 +1,13 @@
 """Hosts, drives and file systems, compared with zones, replicas and capacities."""
 
 from api.core.data.layout import (
+    DiskInWrongZone,
     DiskLocation,
     HardwareLayout,
-    WrongZone,
     capacity,
     natural_sort_key,
     usable_bytes,
-    usable_coded_bytes,
+    usable_erasure_coded_bytes,
 )
 from chunkd.protocol.messages import NodeStatus
 from cluster.volumes import Capacity, Volume
@@ -29,8 +29,8 @@ def test_replicas_are_crowded_only_if_the_cluster_has_an_additional_host_or_driv
     assert crowding(hosts, 4, 2, 1) == ("host", ("chunk-2", "chunk-4"))
     assert crowding(hosts, 1, 3, 4) is crowding(hosts, 1, 2) is crowding(hosts, 1, 2, 3, 4) is None
     assert crowding(layout("a1x a1y a2z a3w"), 1, 2, 3) == ("drive", ("chunk-1", "chunk-2"))
-    assert not layout("a1x a1y a1z a1w").may_share_hardware
-    assert not layout("a1a b1b c1c d2d").may_share_hardware  # containers of one machine
+    assert not layout("a1x a1y a1z a1w").may_replicas_share_hardware
+    assert not layout("a1a b1b c1c d2d").may_replicas_share_hardware  # containers of one machine
     assert crowding(layout("a1a a2a b3b"), 1, 2, 3) is None
 
 
@@ -42,8 +42,8 @@ def test_replicas_on_both_of_two_hosts_may_share_a_drive() -> None:
 
 
 def test_a_disk_belongs_into_the_zone_of_its_host_or_drive() -> None:
-    assert [*layout("b4z a1a b2b c3c").wrong_zones(3)] == [WrongZone("chunk-1", "chunk-3", "host", "b")]
-    assert [*layout("a1x a1y a2z a3w").wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
+    assert [*layout("b4z a1a b2b c3c").wrong_zones(3)] == [DiskInWrongZone("chunk-1", "chunk-3", "host", "b")]
+    assert [*layout("a1x a1y a2z a3w").wrong_zones(3)] == [DiskInWrongZone("chunk-2", "chunk-1", "drive", "x")]
     for harmless in ("a1a b2b c3c b4b", "a1x a2y a3z a4w", "a1x a1y a1z a1w", "a1x a1y a2z", "a1r b2r c3s d4t"):
         assert not [*layout(harmless).wrong_zones(3)]
 
@@ -54,7 +54,7 @@ def test_a_missing_disk_is_no_second_drive() -> None:
     assert not [*found.wrong_zones(3)]
     assert crowding(found, 1, 2, 3) is None
     found = HardwareLayout([*layout("a1x a1y a2z a3w").sites, missing])
-    assert [*found.wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
+    assert [*found.wrong_zones(3)] == [DiskInWrongZone("chunk-2", "chunk-1", "drive", "x")]
 
 
 def test_each_file_system_counts_once() -> None:
@@ -102,7 +102,7 @@ def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> No
 
 def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> None:
     def usable(words: str) -> int | None:
-        return usable_coded_bytes(*with_free_space(words), ErasureCoded(4, 2), 0)
+        return usable_erasure_coded_bytes(*with_free_space(words), ErasureCoded(4, 2), 0)
 
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90") == usable("aa90 ab90 ag90 bc90 bd90 ce90 cf90") == 360
     assert usable("aa90 ab90 bc90 bd90 ce90 cf90 dg90") == 420

@@ -89,6 +89,6 @@ async def test_a_long_download_lets_a_waiting_one_pass(tmp_path, monkeypatch):
         held.pop().release()
         async with w.reader.open(found, 0, len(data), trace_id="") as pieces:
             nursery.start_soon(other)
-            await until(lambda: w.budget.all_waiters)
+            await until(lambda: w.budget.total_waiting_tasks)
             assert b"".join([bytes(piece) async for piece in pieces]) == data
             assert passed == [data[:10]]

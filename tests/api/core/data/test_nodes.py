@@ -49,7 +49,7 @@ async def test_the_metadata_wins_over_the_configuration_of_a_disk(tmp_path: Path
         await w.stop(1)
         await w.start(1)
         info = await w.nodes.space.read(since=trio.current_time())
-        order = w.nodes.write_candidates(bytes(32), info)
+        order = w.nodes.candidate_daemons_for_write(bytes(32), info)
         assert {node.name for node in order} == {"n1", "n3"}
         assert w.nodes.too_few_disks_error(info, Replicated(3)) is None
         assert w.nodes.too_few_disks_error(info, Replicated(5)) is not None
@@ -88,11 +88,11 @@ async def test_a_node_that_failed_comes_last_for_a_while(tmp_path: Path) -> None
     async with running_daemons(tmp_path) as w:
         info = await w.nodes.space.read()
         names = [bytes([number]) * 32 for number in range(20)]
-        firsts = {w.nodes.write_candidates(name, info)[0].name for name in names}
+        firsts = {w.nodes.candidate_daemons_for_write(name, info)[0].name for name in names}
         assert firsts == {"n1", "n2", "n3"}
-        w.nodes.back_off(w.clients[0])
-        assert {w.nodes.write_candidates(name, info)[-1].name for name in names} == {"n1"}
-        assert all(len(w.nodes.write_candidates(name, info)) == 3 for name in names)
+        w.nodes.back_off_from_daemon(w.clients[0])
+        assert {w.nodes.candidate_daemons_for_write(name, info)[-1].name for name in names} == {"n1"}
+        assert all(len(w.nodes.candidate_daemons_for_write(name, info)) == 3 for name in names)
 
 
 async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -108,7 +108,9 @@ async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch
         replace_put(monkeypatch, w.clients[0], put_slowly)
         info = await w.nodes.space.read()
         with trio.fail_after(TIMEOUT_S):
-            while {w.nodes.write_candidates(bytes([number]) * 32, info)[-1].name for number in range(20)} != {"n1"}:
+            while {
+                w.nodes.candidate_daemons_for_write(bytes([number]) * 32, info)[-1].name for number in range(20)
+            } != {"n1"}:
                 await w.store(random_bytes(300_000))
                 await all_returned(w)
 
@@ -116,27 +118,27 @@ async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch
 async def test_reads_go_to_fast_idle_nodes_first_and_to_those_that_are_down_last(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, up=[0, 1]) as w:
         holders = [client.disk_id for client in w.clients]
-        assert {w.nodes.read_candidates(holders)[2].name for _ in range(20)} == {"n3"}
-        assert {w.nodes.read_candidates(holders)[0].name for _ in range(50)} == {"n1", "n2"}
+        assert {w.nodes.candidate_daemons_for_read(holders)[2].name for _ in range(20)} == {"n3"}
+        assert {w.nodes.candidate_daemons_for_read(holders)[0].name for _ in range(50)} == {"n1", "n2"}
         with w.nodes.track_read(w.clients[0]):
-            assert {w.nodes.read_candidates(holders)[0].name for _ in range(20)} == {"n2"}
+            assert {w.nodes.candidate_daemons_for_read(holders)[0].name for _ in range(20)} == {"n2"}
         for _ in range(10):
             with w.nodes.track_read(w.clients[1]) as latency:
                 latency.add(0.5)
-        assert {w.nodes.read_candidates(holders)[0].name for _ in range(20)} == {"n1"}
-        assert w.nodes.read_candidates([b"unknown", holders[1]]) == [w.clients[1]]
-        w.nodes.back_off(w.clients[0])
-        assert {w.nodes.read_candidates(holders)[0].name for _ in range(20)} == {"n2"}
+        assert {w.nodes.candidate_daemons_for_read(holders)[0].name for _ in range(20)} == {"n1"}
+        assert w.nodes.candidate_daemons_for_read([b"unknown", holders[1]]) == [w.clients[1]]
+        w.nodes.back_off_from_daemon(w.clients[0])
+        assert {w.nodes.candidate_daemons_for_read(holders)[0].name for _ in range(20)} == {"n2"}
 
 
 async def test_reads_prefer_the_cached_replica_unless_its_node_is_slow_or_down(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, up=[0, 1]) as w:
         holders = [client.disk_id for client in w.clients]
         with w.nodes.track_read(w.clients[0]) as latency:
-            assert w.nodes.read_candidates(holders, holders[0])[0].name == "n1"
+            assert w.nodes.candidate_daemons_for_read(holders, holders[0])[0].name == "n1"
             latency.add(2.0)
-        assert w.nodes.read_candidates(holders, holders[0])[0].name == "n2"
-        assert w.nodes.read_candidates(holders, holders[2])[-1].name == "n3"
+        assert w.nodes.candidate_daemons_for_read(holders, holders[0])[0].name == "n2"
+        assert w.nodes.candidate_daemons_for_read(holders, holders[2])[-1].name == "n3"
 
 
 async def test_a_latency_estimate_decays(autojump_clock: trio.testing.MockClock) -> None:
@@ -169,7 +171,7 @@ async def test_a_replacement_disk_is_used_once_it_is_registered(tmp_path: Path) 
         await w.start(0)
         await until(lambda: (status := w.nodes.status()[0].status) is not None and status.disk_id == new)
         info = await w.nodes.space.read(since=trio.current_time())
-        assert {node.name for node in w.nodes.write_candidates(bytes(32), info)} == {"n2", "n3"}
+        assert {node.name for node in w.nodes.candidate_daemons_for_write(bytes(32), info)} == {"n2", "n3"}
         assert w.nodes.status()[0].disk_id == old
         assert new not in w.meta.disks
 
@@ -196,7 +198,7 @@ async def test_daemons_that_are_not_configured_are_found_by_their_disks_and_drop
         state = w.nodes.status()[3]
         assert (state.name, state.zone, state.registered) == ("n4", "far", True)
         info = await w.nodes.space.read(since=trio.current_time())
-        assert "n4" in {node.name for node in w.nodes.write_candidates(bytes(32), info)}
+        assert "n4" in {node.name for node in w.nodes.candidate_daemons_for_write(bytes(32), info)}
 
         w.meta.disks[disk.disk_id] = msgspec.structs.replace(disk, state="removed")
         await until(lambda: len(w.nodes.status()) <= 3)

@@ -23,7 +23,7 @@ class Renewals(PendingChunks):
         super().__init__(shared, Replicated(3), space=1, trace_id="")
         self.times: list[float] = []
 
-    async def _renew(self) -> None:
+    async def _renew_gc_protection(self) -> None:
         self.times.append(trio.current_time())
         raise Unavailable("NoQuorum", "no leader answered")
 
@@ -76,10 +76,10 @@ async def test_the_horizon_never_passes_an_upload_in_progress(autojump_clock: Mo
         while (now := trio.current_time()) < 5000:
             states[0] = full_from_s <= now < 4000
             if now % round_period_s(timings, nearly_full=True) == 0:
-                horizon.add_sample(int(now * 1000), int(now), nearly_full=states[0])
+                horizon.add_revision_sample(int(now * 1000), int(now), nearly_full=states[0])
             last_but_one = pending.times[-2] if len(pending.times) > 1 else 0
-            assert horizon.revision_at(int(now * 1000)) <= last_but_one
-            passed = max(passed, horizon.revision_at(int(now * 1000)))
+            assert horizon.horizon_revision_at(int(now * 1000)) <= last_but_one
+            passed = max(passed, horizon.horizon_revision_at(int(now * 1000)))
             await trio.sleep(1)
         nursery.cancel_scope.cancel()
     assert passed > 3800

@@ -17,7 +17,7 @@ async def test_pieces_come_in_order_and_then_the_end(nursery: trio.Nursery) -> N
         pipe.close()
 
     nursery.start_soon(send)
-    await pipe.wait_first()
+    await pipe.wait_for_first_piece()
     assert [bytes(piece) async for piece in pipe] == [b"\0", b"\1", b"\2", b"\3", b"\4"]
 
 
@@ -28,7 +28,7 @@ async def test_the_writer_sees_when_the_next_piece_is_requested(nursery: trio.Nu
     async def send() -> None:
         await pipe.send(memoryview(b"a"))
         events.append("sent")
-        await pipe.wait_requested()
+        await pipe.wait_until_piece_requested()
         events.append("next requested")
         pipe.close()
 
@@ -56,7 +56,7 @@ async def test_an_error_follows_the_pieces_before_it(nursery: trio.Nursery) -> N
         pipe.close(Corrupt("NoGoodCopy", "none"))
 
     nursery.start_soon(send)
-    await pipe.wait_first()
+    await pipe.wait_for_first_piece()
     assert bytes(await anext(pipe)) == b"a"
     for _ in range(2):
         with pytest.raises(Corrupt):
@@ -67,7 +67,7 @@ async def test_an_error_before_the_first_piece_is_raised_there() -> None:
     pipe = Pipe()
     pipe.close(Corrupt("NoGoodCopy", "none"))
     with pytest.raises(Corrupt):
-        await pipe.wait_first()
+        await pipe.wait_for_first_piece()
 
 
 @pytest.mark.parametrize(("data", "pieces"), [(b"", []), (b"abc", [b"abc"])])

@@ -62,8 +62,8 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
             sent.append(len(ids))
             await trio.lowlevel.checkpoint()
 
-        monkeypatch.setattr(old, "report_reads", refuse)
-        monkeypatch.setattr(new, "report_reads", count)
+        monkeypatch.setattr(old, "report_chunk_reads", refuse)
+        monkeypatch.setattr(new, "report_chunk_reads", count)
         notes = o.disks.reader.read_notifier
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):

@@ -60,5 +60,5 @@ async def test_only_a_holder_that_is_slow_by_itself_is_skipped(autojump_clock, o
         async with trio.open_nursery() as nursery:
             for index in range(1, scheme.k):
                 nursery.start_soon(prefetch, index)
-            await streamed.read_while_possible(AsyncMock())
+            await streamed.read_until_all_disks_fail(AsyncMock())
     assert faults == ([(odd, "slow")] if wait_s else [])

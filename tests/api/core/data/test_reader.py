@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from api.core.data import replica_reader
 from api.core.data.buffers import PIECE_BYTES, SMALL_BYTES
 from api.core.data.nodes import Nodes
-from api.core.data.segments import part_ranges, part_span, parts_count, segments_of_range
+from api.core.data.segments import byte_range_of_part, part_ranges, parts_count, segments_of_range
 from api.runtime.http.messages import RewindableBody
 from api.runtime.http.ranges import Span
 from chunkd.protocol import pieces as pieces_module
@@ -78,15 +78,19 @@ def test_the_ranges_of_parts_are_the_bytes_of_the_range(sizes: list[int], data: 
     version = Version(1, 0, len(content), "", "", body)
     assert parts_count(version) == len(sizes)
     for number, _ in body.parts:
-        span = part_span(version, number)
+        span = byte_range_of_part(version, number)
         assert span is not None
         assert content[span.start : span.stop] == [byte for byte in content if byte[0] == number]
-    assert part_span(version, 2) is None
+    assert byte_range_of_part(version, 2) is None
 
 
 def test_the_first_part_of_an_object_without_parts_is_the_whole() -> None:
     version = Version(1, 0, 3, "", "", Inline(b"abc"))
-    assert (part_span(version, 1), part_span(version, 2), parts_count(version)) == (Span(0, 3), None, None)
+    assert (byte_range_of_part(version, 1), byte_range_of_part(version, 2), parts_count(version)) == (
+        Span(0, 3),
+        None,
+        None,
+    )
 
 
 @pytest.mark.exhaustive
@@ -121,7 +125,7 @@ async def test_corrupt_and_truncated_replicas_are_skipped_and_reported(tmp_path:
         w.chunk_file(1, chunk_id).truncate(size // 2)
         with capture_logs() as logs:
             for _ in range(12):
-                w.nodes.back_off(w.clients[2])  # else the intact one may be the one that readers prefer
+                w.nodes.back_off_from_daemon(w.clients[2])  # else the intact one may be the one that readers prefer
                 assert await w.fetch(found) == data
             await until(lambda: len({e["node"] for e in logs if e["event"] == "report_checked"}) >= 2)
         assert {entry["disk"] for entry in logs if entry["event"] == "bad_copy"} == {
@@ -449,7 +453,7 @@ async def test_a_read_that_is_abandoned_leaves_nothing_behind(tmp_path: Path) ->
 async def test_readers_prefer_the_one_replica_of_a_large_chunk_that_was_cached(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    cached, preferred, put, for_get = [], [], ChunkClient.put, Nodes.read_candidates
+    cached, preferred, put, for_get = [], [], ChunkClient.put, Nodes.candidate_daemons_for_read
 
     async def record_put(client: ChunkClient, *arguments: Any, **options: Any) -> None:
         cached.extend([client.disk_id] * options["cached"])
@@ -457,7 +461,7 @@ async def test_readers_prefer_the_one_replica_of_a_large_chunk_that_was_cached(
 
     replace_put(monkeypatch, ChunkClient, record_put)
     monkeypatch.setattr(
-        Nodes, "read_candidates", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders)
+        Nodes, "candidate_daemons_for_read", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders)
     )
     async with running_daemons(tmp_path) as w:
         await w.fetch(await store_everywhere(w, random_bytes(size)), 5, 10)

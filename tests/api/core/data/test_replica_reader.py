@@ -60,7 +60,7 @@ async def test_a_silent_replica_is_skipped_and_the_next_one_continues(autojump_c
     config = make_config(Path("/nowhere"))
     silent, interrupted, good = ScriptedNode(1, 0), ScriptedNode(2, 100), ScriptedNode(3, 1000)
     nodes = Nodes([silent, interrupted, good], None, config, NodeIdentity("", ""))
-    nodes.back_off(good)  # so the others are tried first
+    nodes.back_off_from_daemon(good)  # so the others are tried first
     faults = []
     reader = ReplicaReader(
         Segment(b"chunk", 0, len(DATA), Replicated(3), len(DATA)),

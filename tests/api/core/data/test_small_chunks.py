@@ -28,7 +28,9 @@ async def with_one_object(root, **options):
 
 
 def prefer_the_first_disk(w):
-    w.nodes.read_candidates = lambda holders, _cached_at=None: [one for one in w.clients if one.disk_id in holders]
+    w.nodes.candidate_daemons_for_read = lambda holders, _cached_at=None: [
+        one for one in w.clients if one.disk_id in holders
+    ]
 
 
 class Spawns(trio.abc.Instrument):
@@ -168,7 +170,7 @@ async def test_other_disks_replace_those_that_fail(tmp_path):
         (holders,) = found.holders.values()
         for files, client in zip(w.files, w.clients, strict=True):
             files.fail = client.disk_id in holders
-        w.nodes.write_candidates = lambda *_: sorted(w.clients, key=lambda one: one.disk_id not in holders)
+        w.nodes.candidate_daemons_for_write = lambda *_: sorted(w.clients, key=lambda one: one.disk_id not in holders)
         second = await w.store(data[1:])
         assert set(*second.holders.values()).isdisjoint(holders)
         assert await w.fetch(second) == data[1:]

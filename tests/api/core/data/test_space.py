@@ -5,7 +5,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from api.core.data.space import SpaceView, disks_of_node, is_disk_in_use, may_register
+from api.core.data.space import SpaceView, disks_of_node, is_disk_in_use, may_register_disk_automatically
 from cluster.config import FORMAT, Config
 from cluster.errors import Unavailable
 from metaraft.protocol.command_and_query import Command, Query
@@ -76,12 +76,12 @@ def test_a_disk_adopted_under_another_name_stays_that_of_the_configuration() -> 
 
 
 def test_a_disk_is_registered_without_an_operator_only_if_it_replaces_none() -> None:
-    assert may_register(info(), "n1", FIRST, FIRST)
-    assert may_register(info(disk(OTHER, "n2")), "n1", FIRST, SECOND)
-    assert may_register(info(disk(OTHER, "n1")), "n1", FIRST, FIRST)
-    assert not may_register(info(disk(FIRST)), "n1", FIRST, SECOND)
-    assert not may_register(info(disk(FIRST, removed=True), disk(SECOND)), "n1", FIRST, THIRD)
-    assert not may_register(info(disk(SECOND)), "n1", FIRST, THIRD)
+    assert may_register_disk_automatically(info(), "n1", FIRST, FIRST)
+    assert may_register_disk_automatically(info(disk(OTHER, "n2")), "n1", FIRST, SECOND)
+    assert may_register_disk_automatically(info(disk(OTHER, "n1")), "n1", FIRST, FIRST)
+    assert not may_register_disk_automatically(info(disk(FIRST)), "n1", FIRST, SECOND)
+    assert not may_register_disk_automatically(info(disk(FIRST, removed=True), disk(SECOND)), "n1", FIRST, THIRD)
+    assert not may_register_disk_automatically(info(disk(SECOND)), "n1", FIRST, THIRD)
 
 
 def test_a_disk_that_was_replaced_is_not_in_use() -> None:

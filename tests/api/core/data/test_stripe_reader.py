@@ -126,7 +126,7 @@ async def test_a_corrupt_fragment_is_reported_to_its_daemon(tmp_path):
 
 @pytest.mark.parametrize("fault", ["hangs", "stops"])
 async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, monkeypatch, fault):
-    monkeypatch.setattr("api.core.data.stripes_ahead.StripePrefetcher.prefetch_upcoming", lambda *_: None)
+    monkeypatch.setattr("api.core.data.stripes_ahead.StripePrefetcher.prefetch_upcoming_stripes", lambda *_: None)
     async with coded_operations(tmp_path, ErasureCoded(2, 1), slow_replica_s=0.2) as o:
         data, read = random_bytes(4 * MIB), bytearray()
         found, [stripe] = await put_whole(o, "k", data)

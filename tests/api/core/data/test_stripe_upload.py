@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from api.core.data.coding.placement import home_disks
+from api.core.data.coding.placement import preferred_disks_for_stripe
 from api.core.operations.values import ObjectToCopy, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.ranges import Span
@@ -34,7 +34,8 @@ async def test_a_stripe_lies_on_its_homes_in_half_the_space_of_three_replicas(tm
         disks = o.meta.state.ask(GetSpace()).space.disks
         for stripe in stripes:
             assert stripe.holders == [
-                (disk_id,) for disk_id in home_disks(stripe.chunk_id, ErasureCoded(4, 2), Placement(disks))
+                (disk_id,)
+                for disk_id in preferred_disks_for_stripe(stripe.chunk_id, ErasureCoded(4, 2), Placement(disks))
             ]
         assert 1.5 * len(data) < stored_bytes(o) < 1.55 * len(data)
         assert await o.get("k") == data

@@ -24,7 +24,7 @@ async def test_a_write_waits_for_the_slower_zone(tmp_path, monkeypatch, scheme, 
         try:
             nursery.start_soon(o.put, "k", random_bytes(size))
             await until(lambda: uploads and len(uploads[0].acks) == len(zones) - 1)
-            assert not uploads[0].is_straggling
+            assert not uploads[0].has_leftover_transfers
         finally:
             o.disks.files[-1].gate.set()
 

@@ -50,7 +50,7 @@ async def test_a_small_body_is_stored_in_the_metadata_without_a_daemon(tmp_path:
             assert stored.etag == hashlib.md5(data).hexdigest()
             assert stored.checksums["SHA256"] == Checksum(hashlib.sha256(data).digest())
             assert stored.digests.blake3 == blake3(data).digest()
-            await stored.renew_after_refusal()
+            await stored.renew_chunks_after_refused_commit()
             stored.mark_committed()
 
 
@@ -300,7 +300,7 @@ async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path
 async def test_put_again_renews_under_the_present_revision(tmp_path: Path) -> None:
     async with running_daemons(tmp_path) as w, w.storing(packets(random_bytes(MIB)), MIB) as stored:
         w.meta.revision = 99
-        await stored.renew_after_refusal()
+        await stored.renew_chunks_after_refused_commit()
         (chunk,) = stored.chunks()
         assert len(chunk.acks) >= 2
         assert {ack.seen for ack in chunk.acks} == {99}
@@ -311,7 +311,7 @@ async def test_put_again_without_the_replicas_is_left_to_the_client(tmp_path: Pa
         await w.stop(0)
         await w.stop(1)
         with raises_code(Unavailable, "PutAgain"):
-            await stored.renew_after_refusal()
+            await stored.renew_chunks_after_refused_commit()
 
 
 async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:

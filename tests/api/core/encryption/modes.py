@@ -10,7 +10,7 @@ import trio
 
 from api.core.access.call import Call
 from api.core.access.principal import Principal
-from api.core.kms.material import new_key_id, new_version
+from api.core.kms.material import new_key_id, new_named_key_version
 from cluster.limits import Limits
 from metaraft.protocol.commands.named_keys import AddNamedKey
 from metaraft.protocol.queries.objects import GetObject
@@ -153,6 +153,6 @@ async def running_store(**options):
         store, key_id = Store(cluster, ACCESS, SECRET), new_key_id()
         assert (await store("PUT", "/bucket")).status == 200
         if "level" not in options:
-            command = AddNamedKey("one", key_id, new_version(cluster.apps.sealer, key_id, 1))
+            command = AddNamedKey("one", key_id, new_named_key_version(cluster.apps.sealer, key_id, 1))
             await cluster.apps.meta.commit(command, deadline=trio.current_time() + TIMEOUT_S)
         yield store

@@ -79,7 +79,7 @@ async def key_streams(attempts, chunk_bytes):
             await trio.lowlevel.checkpoint()
             yield bytes(size)
             if size >= chunk_bytes:
-                next(iter(writer._uploads))._cut_chunk_nowait()  # as under a shortage of memory
+                next(iter(writer._uploads))._finish_current_chunk_nowait()  # as under a shortage of memory
         if breaks:
             await trio.lowlevel.checkpoint()
             raise trio.BrokenResourceError

@@ -15,7 +15,7 @@ def test_a_piece_may_begin_and_end_anywhere():
         attempt, start = PartWriteAttempt(key, number), len(stored)
         chunks = [ChunkRef(chunk_id=bytes(32), offset=0, length=size, stored=size)]
         _, _, seal = attempt.finish(size, chunks, bytes(16), {})
-        decryption.open_part(start, number, size, chunks, seal)
+        decryption.load_part_key(start, number, size, chunks, seal)
         stored += attempt.key.apply_keystream(0, content[start : start + size])
 
     for start, stop in [(3, 21), (21, 50), (41, 100), (100, 110), (90, 200), (200, 205), (250, 300), (0, 300)]:

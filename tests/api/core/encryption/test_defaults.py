@@ -50,13 +50,13 @@ async def test_a_write_that_was_prepared_before_the_default_is_refused():
         await store.put("old", b"x", PLAIN)
         before = (await store.found("old")).bucket
         await store.set_default(by_default("AES256") + BLOCKED.format("SSE-C"))
-        buckets.cache_row(before, inf)
+        buckets.cache_bucket_row(before, inf)
         for mode in (PLAIN, CUSTOMER):
             assert (await store("PUT", "/bucket/k", b"x", mode.write)).status == 503
             assert (await store("PUT", "/bucket/k", headers=source | mode.write)).status == 503
             assert (await store("POST", "/bucket/k?uploads", headers=mode.write)).status == 503
         assert (await store("GET", "/bucket/k")).status == 404
-        buckets.invalidate("bucket")
+        buckets.invalidate_cached_bucket("bucket")
         S3.check(await store("PUT", "/bucket/k", b"x"))
 
 

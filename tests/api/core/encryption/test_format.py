@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 from cryptography.exceptions import InvalidTag
 
-from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret, part_list_tag
+from api.core.encryption.cipher import ObjectKey, PartKey, PartSecret, part_list_authentication_tag
 from api.core.encryption.sealing import seal, wrapped_key_associated_data
 from tests.api.core.encryption import reader
 from tests.api.core.encryption.modes import ENCRYPTED, running_store
@@ -32,9 +32,9 @@ def test_the_cipher_gives_the_documented_vector():
         assert vector() == {
             "ciphertext": ciphertext,
             "wrapped key": seal(b"\1" * 32, "object key", key.secret, wrapped_key_associated_data("customer", "", {})),
-            "part seal": key.seal_part(1, len(TEXT), ciphertext, PartSecret(part_key, md5, b"")),
-            "list tag": part_list_tag(key.list_key, [(1, len(TEXT))]),
-            "ETag": key.public_md5(1, md5),
+            "part seal": key.encrypt_part_secret(1, len(TEXT), ciphertext, PartSecret(part_key, md5, b"")),
+            "list tag": part_list_authentication_tag(key.list_key, [(1, len(TEXT))]),
+            "ETag": key.md5_for_metadata_row(1, md5),
         }
 
 

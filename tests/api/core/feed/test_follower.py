@@ -41,7 +41,7 @@ class Consumer:
             raise Unavailable("Rejected", f"{change.key} is not welcome")
         self.got.append(change.key)
 
-    async def handle_gap(self, gap):
+    async def handle_missed_changes(self, gap):
         self.got.append(gap)
 
     @asynccontextmanager

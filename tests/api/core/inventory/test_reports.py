@@ -11,7 +11,7 @@ from datetime import datetime
 import pytest
 import trio
 
-from api.core.access.sessions import Session, check_expiry, seal_session
+from api.core.access.sessions import Session, check_session_not_expired, seal_session
 from api.core.operations.inventory.configuration import FIELDS
 from api.core.operations.objects import Objects
 from api.steward import report_steps
@@ -160,7 +160,8 @@ async def test_an_inventory_outlasts_temporary_credentials_but_not_their_key():
         assert (await s3("PUT", "/photos?inventory&id=one", document, {"x-amz-security-token": token})).status == 204
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(
-                "api.core.access.keyring.check_expiry", lambda session, now: check_expiry(session, now + 86400)
+                "api.core.access.keyring.check_session_not_expired",
+                lambda session, now: check_session_not_expired(session, now + 86400),
             )
             assert await site.lines(await site.finish()) == []
         await root.done("DeleteAccessKey", UserName="ann", AccessKeyId=access)

@@ -84,7 +84,7 @@ class Keyed:
     async def rewrap(self) -> None:
         """One step of the steward's job."""
         apps = self.cluster.apps
-        await Rewrapping(apps.meta, apps.keys, self.cluster.config.timings).rewrap_if_due(0)
+        await Rewrapping(apps.meta, apps.keys, self.cluster.config.timings).rewrap_object_keys_if_due(0)
 
     async def check(self, *scope: str, cluster_key: bytes = CLUSTER_KEY) -> tuple[int, str]:
         """The exit code and output of `trilith check --read`. A member in memory has no database for the counters."""

@@ -1,6 +1,6 @@
 """Who may use a named key."""
 
-from api.core.access.policies.condition_keys import SUPPLIED_KEYS, generic_key_name
+from api.core.access.policies.condition_keys import SUPPLIED_KEYS, generic_condition_key_name
 from tests.api.core.encryption.modes import Store, by_default
 from tests.api.core.kms.keyed_cluster import SSE, Keyed, get, put, under
 from tests.api.core.kms.policies import OF_ROOT, statement
@@ -60,7 +60,7 @@ async def test_each_condition_key_has_its_value() -> None:
             "aws:SourceIp": "127.0.0.1",
             "aws:username": "ann",
         }
-        assert {generic_key_name(key.lower()) for key in values} >= {
+        assert {generic_condition_key_name(key.lower()) for key in values} >= {
             key for key in SUPPLIED_KEYS if key.startswith("kms:")
         }
         for key, value in values.items():

@@ -156,7 +156,7 @@ async def test_keys_are_resealed_under_another_cluster_key_and_a_wrong_one_is_re
         assert (await keyed.done("POST", "/kms/pay/rotate"))["problem"]  # as after the loss of the cluster key
         assert await put(keyed.root, "new", under("pay")) == ""
         await keyed.rewrap()
-        apps.sealer.replace_keys(CLUSTER_KEY, newer)
+        apps.sealer.replace_cluster_keys(CLUSTER_KEY, newer)
         assert await get(keyed.root, "k") == await get(keyed.root, "new") == ""
         assert (await keyed.done("GET", "/status"))["encryption"]["problems"] == {}
 

@@ -19,7 +19,7 @@ async def test_a_wrong_cluster_key_gives_503_with_the_remedy_until_the_right_key
             patched.setattr(apps.sealer, "_derived", [DerivedKey(bytes(32))])
             for answer in (await ann("GET", "/"), await root("GET", "/default/k"), await cluster.get("/objects/k")):
                 assert (answer.status, b"copy the right cluster.key" in answer.body) == (503, True), answer.body
-            await apps.key_updates._retry_decryption(apps.keyring.undecryptable)
-        await apps.key_updates._retry_decryption(apps.keyring.undecryptable)
+            await apps.key_updates._retry_decrypting_secret_key(apps.keyring.undecryptable)
+        await apps.key_updates._retry_decrypting_secret_key(apps.keyring.undecryptable)
         assert (errors, apps.keyring.undecryptable) == (["WrongClusterKey"], "")
         assert ((await ann("GET", "/")).status, (await root("GET", "/default/k")).body) == (200, b"x")

@@ -17,7 +17,7 @@ async def test_one_write_reads_the_row_early_and_the_others_use_it_until_it_expi
         await trio.sleep_forever()
 
     buckets.find = find
-    buckets.cache_row(SimpleNamespace(name="b", bucket_id=1, encryption=None), 0.0)
+    buckets.cache_bucket_row(SimpleNamespace(name="b", bucket_id=1, encryption=None), 0.0)
     for age_share, expected in ((0.99 - EARLY_REFRESH_FRACTION, 0), (0.99, 1), (1.01, 4)):
         mock_clock.jump(age_share * CACHE_S - trio.current_time())
         for _ in range(3):

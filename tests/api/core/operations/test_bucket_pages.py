@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from api.core.access.identities import BUCKET_TAGS
-from api.core.operations.bucket_pages import read_all_buckets, usage_by_name
+from api.core.operations.bucket_pages import read_all_buckets, usage_by_bucket_name
 from cluster.config import S3Config
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.users import ListUsers
@@ -54,7 +54,7 @@ async def test_an_older_leader_is_asked_for_the_details_of_each_bucket():
 
         wanted = ListBuckets(with_usage=True, settings=(BUCKET_TAGS,))
         found = await read_all_buckets(cluster.read, replace(wanted, limit=1))
-        assert (usage_by_name(found)["tagged"].bytes, [*map(len, found.settings)]) == (3, [0, 1])
+        assert (usage_by_bucket_name(found)["tagged"].bytes, [*map(len, found.settings)]) == (3, [0, 1])
         assert await read_all_buckets(read_older, wanted) == found
 
 

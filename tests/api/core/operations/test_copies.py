@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.core.data.segments import part_span
+from api.core.data.segments import byte_range_of_part
 from api.core.operations.values import ObjectToCopy, PartStored, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.ranges import Span
@@ -77,7 +77,7 @@ async def test_any_range_of_any_object_becomes_a_part_without_copying_bytes(o: L
     for key in ("plain", "assembled"):
         await o.do.objects.delete("bucket", key, NO_CONDITION, o.call())
     found = await o.find("copy", part=4)
-    span_of_4 = part_span(found.version, 4)
+    span_of_4 = byte_range_of_part(found.version, 4)
     assert span_of_4 is not None
     assert await o.content(found, *span_of_4) == assembled[4000:86_000]
 

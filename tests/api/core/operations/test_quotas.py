@@ -91,7 +91,7 @@ async def test_a_part_that_cannot_fit_is_not_read_from_its_source(monkeypatch):
         await cluster.put("/objects/a", random_bytes(300_000))
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 400000}')
         upload = (await cluster.call("POST", "/buckets/default/uploads?key=b")).json["upload_id"]
-        monkeypatch.delattr(ObjectReads, "digest")
+        monkeypatch.delattr(ObjectReads, "compute_range_digests")
         query, headers = {"uploadId": upload, "partNumber": "1"}, {"x-amz-copy-source": "default/a"}
         with S3Client(access) as client, pytest.raises(Refused, match="the request adds 300000"):
             await trio.to_thread.run_sync(lambda: client.call("PUT", "/default/b", query=query, headers=headers))

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from api.core.data.segments import part_span, parts_count
+from api.core.data.segments import byte_range_of_part, parts_count
 from api.core.operations.values import NewObject, ObjectDescription, ObjectToCopy, RequestedPart
 from api.runtime.http.conditions import NO_CONDITION
 from api.runtime.http.digests import ExpectedDigests
@@ -59,10 +59,10 @@ async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_re
                 assert await o.content(found, start, stop) == joined[start:stop], (start, stop)
     for number, data in enumerate(datas, 1):
         one = await o.find("big", part=number)
-        span = part_span(one.version, number)
+        span = byte_range_of_part(one.version, number)
         assert span is not None
         assert await o.content(one, *span) == data
-    assert part_span(found.version, 5) is None
+    assert byte_range_of_part(found.version, 5) is None
 
 
 async def test_an_object_has_the_metadata_of_its_upload(o: LocalOperations) -> None:

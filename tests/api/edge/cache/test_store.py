@@ -19,7 +19,7 @@ def add(store, number):
     chunk_id, hashes = compute_id_and_hashes(data)
     chunk = store.hold(chunk_id, len(data))
     write_blocks(chunk.path, len(data), hashes, 0, data)
-    store.set_blocks(chunk, 1)
+    store.set_cached_blocks(chunk, 1)
     store.release(chunk)
     return chunk_id
 
@@ -57,7 +57,7 @@ async def test_a_start_keeps_what_fits_and_touches_no_other_file(tmp_path):
     notes.write_text("mine")
     empty.touch()
     store = CacheStore(tmp_path, 150 * KIB)
-    assert [store.blocks_of(name) for name in names] == [1, 1, 0]
+    assert [store.cached_blocks_of_chunk(name) for name in names] == [1, 1, 0]
     assert {file.name for file in tmp_path.glob("*/*")} == {"notes", names[0].hex(), names[1].hex()}
 
 
@@ -75,4 +75,4 @@ async def test_the_cache_shrinks_to_leave_capacity_on_its_disk(tmp_path, monkeyp
 async def test_a_folder_that_cannot_be_read_does_not_prevent_a_start(tmp_path):
     chunk_id = add(CacheStore(tmp_path, GIB), 1)
     (unreadable := tmp_path / f"{chunk_id[0] ^ 1:02x}").symlink_to(unreadable)
-    assert CacheStore(tmp_path, GIB).blocks_of(chunk_id) == 1
+    assert CacheStore(tmp_path, GIB).cached_blocks_of_chunk(chunk_id) == 1

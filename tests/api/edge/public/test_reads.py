@@ -209,7 +209,7 @@ async def test_only_stale_if_error_bridges_an_origin_that_is_down(tmp_path):
         await public.cluster.put("/objects/a", b"changed meanwhile")
         await origin.start()
         assert (await until(public.get, lambda got: got.status == 200)).body == b"changed meanwhile"
-        await until(lambda: public.reads.follower.is_current)
+        await until(lambda: public.reads.follower.are_evictions_up_to_date)
         assert (await public.get()).body == b"changed meanwhile"
         assert not is_local(await public.get(bridged))
 

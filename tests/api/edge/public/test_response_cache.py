@@ -6,7 +6,7 @@ from api.edge.public.response_cache import CachedResponse, CachedResponses
 def keep(cached, key, *tags, evicting=()):
     with cached.track_evictions() as fill:
         cached.evict(evicting)
-        cached.maybe_add(key, CachedResponse(None, tags, None, 0.0, 10), fill)
+        cached.add_response_unless_evicted(key, CachedResponse(None, tags, None, 0.0, 10), fill)
     return cached.get(key) is not None
 
 

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
-from api.host.admin.disks import find_unfinished_daemon
+from api.host.admin.disks import find_daemon_being_added
 from api.host.run import _add_chunk_daemons
 from cluster.config import FILE_NAME, Config, load
 from cluster.local.create import ClusterOptions
@@ -75,12 +75,12 @@ def test_a_plan_refuses_the_folders_that_the_command_refuses(config: Config) -> 
 def test_an_interrupted_command_is_completed(config: Config) -> None:
     first, second = config.chunkd
     disks = tuple(Disk(bytes.fromhex(node.disk_id), node.name, "z", 1) for node in config.chunkd)
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), None) is None
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks[:1]), None) == second
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), "chunk-1") == first
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks), None, "chunk-2") == second
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, disks[:1]), None, "chunk-3") is None
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, disks), None) is None
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, disks[:1]), None) == second
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, disks), "chunk-1") == first
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, disks), None, "chunk-2") == second
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, disks[:1]), None, "chunk-3") is None
     replaced = msgspec.structs.replace(disks[1], disk_id=b"another")
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, (disks[0], replaced)), None) is None
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, (disks[0], replaced)), None) is None
     removed = msgspec.structs.replace(disks[1], state="removed")
-    assert find_unfinished_daemon(config, SpaceInfo(1, 1, 0, (disks[0], removed)), None) is None
+    assert find_daemon_being_added(config, SpaceInfo(1, 1, 0, (disks[0], removed)), None) is None

@@ -49,7 +49,7 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
                 "chunk-1 is stopped; `trilith process start chunk-1` starts it\n",
             )
             assert (states()["chunk-1"], states()["meta-1"]) == ("stopped", "running")
-            assert (await run("start", "chunk-1")).stdout == "chunk-1 runs\n"
+            assert (await run("start", "chunk-1")).stdout == "chunk-1 is running\n"
             first = made.children[1].process
             assert "is already running" in (await run("start", "chunk-1")).stderr
             assert (await run("restart", "chunk-1", "--force")).stdout == "chunk-1 is running again\n"
@@ -105,7 +105,9 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
 ) -> None:
     steps = [answering(200, msgspec.json.encode(status(down))) for down in ("chunk-2", "chunk-2", "")]
     with scripted(*steps) as script:
-        monkeypatch.setattr(nodes, "find_access", lambda *_, **__: ConnectionSettings(script.endpoint, "AK", "SK"))
+        monkeypatch.setattr(
+            nodes, "find_connection_settings", lambda *_, **__: ConnectionSettings(script.endpoint, "AK", "SK")
+        )
         nodes._require_no_outage_without_node(config(tmp_path), "chunk-1")
     monkeypatch.setattr(nodes, "_SETTLE_S", 0)
     with scripted(*steps[:1]) as script, pytest.raises(Refused, match="add --force"):

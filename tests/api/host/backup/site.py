@@ -92,7 +92,7 @@ async def restored_site(folder, **options):
 
     def prepare(config, member):
         with open_destination(str(folder), Path(config.base)) as destination:
-            run, file = destination.choose_run(None), destination.scratch / "file"
+            run, file = destination.choose_backup_run(None), destination.scratch / "file"
             destination.fetch_metadata(run, file)
             write_restore_record(Path(config.base), RestoreRecord(SnapshotInfo("", 0, 0, 0, 0), (), run.name))
             restore_member_from_backup(file, config, member)

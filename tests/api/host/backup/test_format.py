@@ -58,7 +58,7 @@ def test_records_are_sorted_and_found_as_in_memory(tmp_path_factory, records):
         assert [*found] == [*found] == sorted({*records})
     lookup = streams.SortedLookup(found)
     for first in (0, 2, 3):
-        assert lookup.take_with_prefix(bytes([first])) == sorted({one for one in records if one[0] == first})
+        assert lookup.take_records_with_prefix(bytes([first])) == sorted({one for one in records if one[0] == first})
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), min_size=1, max_size=5, unique=True), st.binary(), st.data())
@@ -71,8 +71,8 @@ def test_a_cut_pack_without_its_index_yields_exactly_its_whole_chunks(tmp_path_f
         size = data.draw(st.integers(0, pack.stat().st_size))
         pack.write_bytes(pack.read_bytes()[:size])
         catalog = ChunkCatalog(destination)
-        selection = catalog.select(sorted(compute_id_and_hashes(one)[0] for one in chunks))
-        read = [content.data for entries in selection.by_pack() for content in catalog.read_chunks(entries)]
+        selection = catalog.select_chunks(sorted(compute_id_and_hashes(one)[0] for one in chunks))
+        read = [content.data for entries in selection.entries_by_pack() for content in catalog.read_chunks(entries)]
     assert read == chunks[: sum(end <= size for end in accumulate(len(one) + blobs.OVERHEAD_BYTES for one in chunks))]
 
 
@@ -95,7 +95,7 @@ def test_the_stored_sample_of_format_1_is_read_with_its_latest_key(tmp_path, nam
     key = tmp_path / "cluster.key"
     assert "every byte" in invoke("backup", "verify", tmp_path / name, "--read", "--cluster-key-file", key).stdout
     with open_destination(str(tmp_path / name), tmp_path, key_file=key) as destination:
-        catalog, run = ChunkCatalog(destination), destination.choose_run(None)
-        packs = catalog.select(destination.chunk_ids(run)).by_pack()
+        catalog, run = ChunkCatalog(destination), destination.choose_backup_run(None)
+        packs = catalog.select_chunks(destination.chunk_ids(run)).entries_by_pack()
         assert {one.data for entries in packs for one in catalog.read_chunks(entries)} == chunks
-        assert (catalog.indexed, len(destination.keys_for_run(run).previous)) == (len(chunks), 1)
+        assert (catalog.indexed, len(destination.cluster_keys_for_run(run).previous)) == (len(chunks), 1)

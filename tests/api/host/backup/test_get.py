@@ -12,14 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.cli.slow_requests import post_long_running
+from api.cli.slow_requests import post_long_running_request
 from api.client.encryption import customer_key_headers
 from api.client.names import Name
 from api.client.s3 import S3Client, s3_path
 from api.client.s3_writes import begin_upload, complete_upload, md5_header, part_element, put_object_subresource
 from api.host.backup import version_writer
 from api.host.backup.metadata_rows import open_backup_rows
-from api.host.backup.objects import open_run
+from api.host.backup.objects import open_backup_run
 from api.host.backup.opening import open_destination
 from api.host.backup.to_bucket import plan_key_restore
 from api.operator.admin.schema import BackupGet, BackupListing, BackupLs, Extracted
@@ -321,7 +321,7 @@ def test_the_backups_of_earlier_releases_give_up_their_objects(tmp_path):
     assert "compressed" in json.loads(invoke("backup", "ls", backup, "--json").stdout)["buckets"]
     with (
         open_destination(str(backup), tmp_path, key_file=backup / "cluster.key") as destination,
-        open_run(destination, None) as saved,
+        open_backup_run(destination, None) as saved,
     ):
         destination.fetch_metadata(saved.run, tmp_path / "metadata")
         with open_backup_rows(tmp_path / "metadata") as rows:
@@ -361,7 +361,7 @@ async def test_the_operator_port_opens_only_recorded_destinations(tmp_path):
         await site.delete("in/a")
 
         async def post(verb, request, result):
-            return await blocking(post_long_running, access, f"/backups/{verb}", request, result, changes=False)
+            return await blocking(post_long_running_request, access, f"/backups/{verb}", request, result, changes=False)
 
         listed = await post("ls", BackupLs(str(site.folder), bucket="default"), BackupListing)
         assert [one.key for one in listed.entries] == ["in/"]

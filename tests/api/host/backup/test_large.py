@@ -32,7 +32,7 @@ def body_of(number):
 def add_objects(destination):
     """Write the packs and the version rows directly into the only run, which is far quicker than uploading them."""
     run, catalog, file = (
-        destination.choose_run(None),
+        destination.choose_backup_run(None),
         ChunkCatalog(destination, writes=True),
         destination.scratch / DATA_FILE,
     )
@@ -46,7 +46,7 @@ def add_objects(destination):
                 key = version_key(versions_prefix(bucket.space, bucket.bucket_id, b"files/%d" % number), 1)
                 rows.insert(key, encode_row(Version(1, 0, size, part.md5.hex(), "text/plain", Parts((part,)))))
     catalog.write_index()
-    destination.write_run(run := replace(run, metadata_parts=len(destination.write_metadata(run.name, file))))
+    destination.write_run_manifest(run := replace(run, metadata_parts=len(destination.write_metadata(run.name, file))))
     catalog.write_pack([(compute_id_and_hashes(b"x")[0], b"x")])  # an interrupted run leaves a pack without an index
     return run
 
@@ -55,7 +55,7 @@ def add_objects(destination):
     "store", [pytest.param("folder", marks=pytest.mark.exhaustive), pytest.param("minio", marks=pytest.mark.clients)]
 )
 async def test_one_object_comes_without_the_content_of_others(tmp_path, monkeypatch, store):
-    def record_fetch(destination, name, *span, fetch=Destination.fetch):
+    def record_fetch(destination, name, *span, fetch=Destination.fetch_file_range):
         fetched.append((name.partition("/")[0], len(data := fetch(destination, name, *span))))
         return data
 
@@ -72,7 +72,7 @@ async def test_one_object_comes_without_the_content_of_others(tmp_path, monkeypa
             shutil.copy(site.base / "cluster.key", key)
         with open_destination(place, tmp_path, key_file=key) as destination:
             run = add_objects(destination)
-        monkeypatch.setattr(Destination, "fetch", record_fetch)
+        monkeypatch.setattr(Destination, "fetch_file_range", record_fetch)
         await blocking(invoke, "backup", "get", place, "default/files/777", tmp_path / "out", "--cluster-key-file", key)
     assert [file.read_bytes() for file in (tmp_path / "out").iterdir()] == [body_of(777)]
     assert [size for kind, size in fetched if kind == "packs"] == [len(body_of(777)) + OVERHEAD_BYTES]

@@ -92,14 +92,14 @@ async def test_runs_at_any_interval_read_each_pack_once_within_a_month(tmp_path,
     async with running_site(tmp_path) as site:
         await site.put(*"abcdefgh")
         run, read = (await site.add()).run, []
-    monkeypatch.setattr(ChunkCatalog, "find_damaged", lambda _, chosen, **_options: read.extend(chosen.entries))
+    monkeypatch.setattr(ChunkCatalog, "find_damaged_chunks", lambda _, chosen, **_options: read.extend(chosen.entries))
     with open_destination(str(tmp_path), tmp_path) as destination:
         packs = ChunkCatalog(destination)
         for days in (1.01, 7, 20):
             for _ in range(int(30 / days)):
                 state = repair.BackupScrubber(destination)
                 state.scrub_packs(packs, run.metadata.state_time_ms + int(days * DAY_MS), everything=False)
-                destination.write_run(state.repair_earlier_runs(packs, run))
+                destination.write_run_manifest(state.repair_earlier_runs(packs, run))
             assert len(read) == len({*read}) == 8
             read.clear()
 

@@ -163,7 +163,7 @@ async def test_a_run_keeps_no_hash_list_of_the_chunks_that_it_has_read(tmp_path)
     async with running_site(tmp_path) as site, connect_to_cluster(site.config) as (meta, nodes):
         await site.put("a")
         [chunk] = (await ask(site, ListChunks())).chunks
-        assert await add._read_from_any_disk(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
+        assert await add._read_chunk_from_any_disk(Admin(site.config, meta, nodes), [chunk]) == body_of("a")
         assert not any(node._hash_lists.get(chunk.chunk_id) for node in nodes.up())
 
 
@@ -246,7 +246,7 @@ async def test_a_run_contains_the_schedule_that_it_sets_and_a_failed_run_sets_no
     async with running_site(tmp_path) as site:
         for before, schedule in pairwise((None, BackupSchedule(3600), BackupSchedule(7200, 3))):
             with monkeypatch.context() as patch:
-                patch.setattr(Destination, "write_run", fail)
+                patch.setattr(Destination, "write_run_manifest", fail)
                 with pytest.raises(Refused, match="it is gone"):
                     await site.add(schedule=schedule)
             assert ((record := await site.record()).schedule, record.failures) == (before, 1)

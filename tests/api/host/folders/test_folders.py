@@ -13,7 +13,7 @@ from api.host.background import stop_cluster
 from api.host.folders import folder as folder_module
 from api.host.folders.folder import FolderScan
 from api.host.folders.folder_set import FolderSet
-from api.host.folders.forks import choose_majority_copy, includes_majority_generation, next_generation
+from api.host.folders.forks import choose_majority_copy, copy_with_next_generation, includes_majority_generation
 from api.host.folders.own_files import HostFilesCopy, is_damaged, read_host_files
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, Unavailable
@@ -21,7 +21,7 @@ from cluster.host_files import COPY_FILE
 from cluster.identity import read_credentials
 from cluster.local.create import ClusterOptions, initialize_cluster
 from cluster.local.endpoints import Endpoints, read_endpoints, write_endpoints
-from cluster.local.hosts import record_folder_location, refuse_copied_folder
+from cluster.local.hosts import record_cluster_folder_path, refuse_copied_folder
 from cluster.local.settings import change_settings
 from cluster.local.supervisor import acquire_supervisor_lock
 from cluster.process import read_pid, write_pid
@@ -225,7 +225,10 @@ def test_an_older_folder_is_used_and_loses_only_a_key_that_was_removed(two, tmp_
 )
 def test_a_folder_that_was_absent_is_no_fork_and_does_not_win(older):
     # The second has lost its `cluster.copy`.
-    for newer in (next_generation(older), next_generation(next_generation(HostFilesCopy()))):
+    for newer in (
+        copy_with_next_generation(older),
+        copy_with_next_generation(copy_with_next_generation(HostFilesCopy())),
+    ):
         assert choose_majority_copy([FolderScan(copy=older), FolderScan(copy=newer)]) == newer
         assert includes_majority_generation(newer, older)
 
@@ -270,7 +273,7 @@ def test_a_copy_of_a_folder_does_not_use_the_disks_of_its_original(tmp_path, has
     shape = ClusterOptions(members=1, chunkds=1, disks=(str(tmp_path / "disk"),) * has_outside_disk)
     config = initialize_cluster(original := tmp_path / "original", shape)
     (original / "run").mkdir(exist_ok=True)
-    record_folder_location(config)
+    record_cluster_folder_path(config)
     copy = load(shutil.copytree(original, tmp_path / "copy") / FILE_NAME)
     refuse_copied_folder(config)
     if has_outside_disk:

@@ -25,7 +25,7 @@ def wait_until_spread(site):
 
 
 def test_hosts_form_a_cluster_from_work_folders_and_keep_it_over_a_power_cut():
-    FolderSet.can_run_in_place = lambda _: False
+    FolderSet.can_run_without_work_folder = lambda _: False
     (site := Site()).start(hosts=3)
     for server in site.servers:
         cut_power_and_return(site, server)
@@ -33,7 +33,7 @@ def test_hosts_form_a_cluster_from_work_folders_and_keep_it_over_a_power_cut():
 
 
 def test_the_drive_has_all_of_a_join_when_the_command_ends():
-    FolderSet.can_run_in_place = lambda _: False
+    FolderSet.can_run_without_work_folder = lambda _: False
     (site := Site()).start("--address=192.0.2.12", command="up", drives=3)
     token = site.servers[0].begin("host", "add").wait_for(r"trilith join (\S+) ")[1]
     site.servers.append(second := site.new_server())

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from api.host.joining.join import JoinState, _save_state
+from api.host.joining.join import JoinState, _save_join_state
 from api.host.joining.protocol import JoinGrant, JoinToken, encode_token
 from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
@@ -58,7 +58,9 @@ def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resu
 
 @pytest.mark.real_starts
 def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: Path) -> None:
-    _save_state(tmp_path, JoinState({}, "127.0.0.1", "zone", (1,), JoinGrant("", "", {}, "", "", "chunk-2", (), ())))
+    _save_join_state(
+        tmp_path, JoinState({}, "127.0.0.1", "zone", (1,), JoinGrant("", "", {}, "", "", "chunk-2", (), ()))
+    )
     os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
     with started("join", token_for(1), str(tmp_path)) as join, (tmp_path / FILE_NAME).open("wb"):
         supervisor = child_of(join)

@@ -19,7 +19,7 @@ from api.steward.host_sync.registration import own_peer_check
 from cluster.config import FILE_NAME, MEMBER, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.host_files import APPLIED_VARIABLES_FILE
-from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key_pair, peer_role
+from cluster.identity import load_identity, make_ca, make_cluster_key, make_key_pair, make_root_key_file, peer_role
 from cluster.limits import HOST_DISKS_MAX, Limits
 from cluster.local import public
 from cluster.local.create import ClusterOptions, _build_config
@@ -41,7 +41,7 @@ def config(tmp_path: Path) -> Config:
     planned = _build_config(folder, ClusterOptions(chunkds=1, transport="tcp", address=HOST), None)
     (folder / FILE_NAME).write_text(dump(planned).replace(f"tcp:{HOST}", "tcp:10.0.0.1"))
     make_ca(folder / "tls", planned.cluster_id)
-    make_credentials(folder / "credentials.json")
+    make_root_key_file(folder / "credentials.json")
     make_cluster_key(folder / "cluster.key")
     return load(folder / FILE_NAME)
 
@@ -76,7 +76,7 @@ class World:
             return self.schemes
 
         self.schemes = {}
-        monkeypatch.setattr(module, "schemes_in_use", schemes_in_use)
+        monkeypatch.setattr(module, "storage_schemes_in_use", schemes_in_use)
         monkeypatch.setattr(module, "read_members", read_members)
         nodes = SimpleNamespace(space=SimpleNamespace(read=read))
         meta = SimpleNamespace(read=read_sync_state)
@@ -117,7 +117,7 @@ async def test_a_host_gets_files_with_which_its_nodes_can_run(
     folder = tmp_path / "second"
     folder.mkdir()
     for _ in range(2):
-        joining._write_files(folder, state, grant)
+        joining._write_config_and_key_files(folder, state, grant)
     made = load(folder / FILE_NAME)
     assert [node.name for node in made.nodes] == ["meta-1", "meta-2", "meta-3", "api-2", "steward-2"]
     assert [node.incarnation for node in made.member] == [node.incarnation for node in config.member]
@@ -140,7 +140,7 @@ async def test_a_host_that_joins_a_server_also_raises_the_copies(config, tmp_pat
     async with host() as (state, request):
         grant = await World(config, monkeypatch).invitation.respond(request)
     (folder := tmp_path / "second").mkdir()
-    joining._write_files(folder, state, grant)
+    joining._write_config_and_key_files(folder, state, grant)
     assert should_raise_copies(load(folder / FILE_NAME)) == is_server
 
 
@@ -233,7 +233,7 @@ async def test_a_host_gets_its_api_processes_as_far_as_the_daemons_have_connecti
     world = World(msgspec.structs.replace(config, limits=Limits(rpc_connections_max=connections)), monkeypatch)
     async with host() as (state, request):
         grant = await world.invitation.respond(msgspec.structs.replace(request, apis=3))
-    joining._write_files(tmp_path / "second", state, grant)
+    joining._write_config_and_key_files(tmp_path / "second", state, grant)
     made = load(tmp_path / "second" / FILE_NAME)
     assert [api.name for api in made.api] == apis
     assert load_identity(made, apis[-1]).server_context is not None
@@ -256,7 +256,9 @@ async def test_a_host_gets_the_certificate_for_clients_with_its_address(
     public.add_certificate_names(config.path("tls"), ["s3.example.com"])
     async with host() as (state, request):
         grant = await World(config, monkeypatch).invitation.respond(request)
-    joining._write_files(tmp_path, state, msgspec.json.decode(msgspec.json.encode(grant), type=JoinGrant))
+    joining._write_config_and_key_files(
+        tmp_path, state, msgspec.json.decode(msgspec.json.encode(grant), type=JoinGrant)
+    )
     assert public.certificate_names(tmp_path / "tls") == ["s3.example.com", HOST]
     assert public.key_pin(tmp_path / "tls") == public.key_pin(config.path("tls"))
     assert (tmp_path / "tls" / public.CA_KEY).stat().st_mode & 0o777 == 0o600

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.host.joining import join as module
-from api.host.joining.join import _read_state, _retry_transient
+from api.host.joining.join import _read_join_state, _retry_on_transient_error
 from api.host.joining.protocol import JoinToken, encode_token
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
@@ -22,8 +22,8 @@ def test_an_interrupted_host_keeps_its_keys(tmp_path: Path) -> None:
     for given in ([NOBODY], ["-"]):
         done = CliRunner().invoke(main, ["join", *given, str(folder)], input=f"{NOBODY}\n")
         assert (done.exit_code, "NoInvitation" in done.output) == (CommandExit.UNAVAILABLE, True), done.output
-    state = _read_state(folder)
-    assert state == _read_state(folder)
+    state = _read_join_state(folder)
+    assert state == _read_join_state(folder)
     assert (folder / JOINING_FILE).stat().st_mode & 0o777 == 0o600
     assert folder.stat().st_mode & 0o777 == 0o700
 
@@ -59,8 +59,8 @@ def test_a_step_is_repeated_while_its_error_may_pass(monkeypatch: pytest.MonkeyP
         raise errors.pop(0)
 
     with pytest.raises(Refused, match="c"):
-        _retry_transient(step)
+        _retry_on_transient_error(step)
     errors = [Unavailable("NoQuorum", "a")]
     monkeypatch.setattr(module, "RETRY_TIMEOUT_S", -1.0)
     with pytest.raises(Unavailable, match="a"):
-        _retry_transient(step)
+        _retry_on_transient_error(step)

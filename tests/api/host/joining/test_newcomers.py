@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from api.host.joining import autojoin, newcomer
-from api.host.joining.autojoin import WaitingPort
+from api.host.joining.autojoin import JoinWaitReporter
 from api.host.joining.newcomer import JoiningHost, has_no_cluster_data
-from api.host.joining.peers import Peers, reason_to_wait
+from api.host.joining.peers import Peers, reason_to_delay_cluster_creation
 from api.host.joining.protocol import Acknowledged, Newcomer
 from api.host.spec import HostSpec
 from cluster.errors import Refused
@@ -28,7 +28,7 @@ def founders(*hosts):
     return [
         own.name
         for own in hosts
-        if not reason_to_wait(own, {one.name: one for one in hosts if one.name in own.hosts}, {})
+        if not reason_to_delay_cluster_creation(own, {one.name: one for one in hosts if one.name in own.hosts}, {})
     ]
 
 
@@ -66,7 +66,7 @@ def peers(tmp_path, monkeypatch):
 def arrive(nursery, peers, said):
     spec = HostSpec(folders=(peers.secret_file.with_name(peers.own),))
     arrival, joined = JoiningHost(spec, peers, said.append), trio.Event()
-    nursery.start_soon(arrival.answer_polls, joined)
+    nursery.start_soon(arrival.answer_polls_from_peers, joined)
     nursery.start_soon(arrival.create_or_join_cluster)
     return joined
 
@@ -127,7 +127,7 @@ async def test_a_host_counts_as_removed_if_it_has_neither_keys_nor_nodes(monkeyp
 
 
 async def test_a_waiting_host_is_live_and_refuses_all_else_with_its_reason():
-    port, [number] = WaitingPort(), free_loopback_ports(1)
+    port, [number] = JoinWaitReporter(), free_loopback_ports(1)
 
     def request(method, path, body=None):
         with closing(http.client.HTTPConnection("127.0.0.1", number)) as connection:
@@ -135,7 +135,7 @@ async def test_a_waiting_host_is_live_and_refuses_all_else_with_its_reason():
             with connection.getresponse() as response:
                 return response.status, response.getheader("x-unhealthy")
 
-    port.report("waiting for b")
+    port.report_wait_reason("waiting for b")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(port.run, f"127.0.0.1:{number}")
         await trio.testing.wait_all_tasks_blocked()

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.cli.metadata import recover as command
-from api.host.member_dirs import spread_members
+from api.host.member_dirs import spread_members_over_folders
 from chunkd.store.contents import list_replicas
 from chunkd.store.layout import Layout, format_disk, read_format, trash_or_quarantine_file_name
 from chunkd.store.pack_format import (
@@ -29,8 +29,8 @@ from chunkd.store.pack_format import (
 from cluster.config import FILE_NAME, load
 from cluster.host_files import APPLIED_VARIABLES_FILE, FIRST_LAYOUT_FILE, RETIRED_FILE
 from cluster.local import create as creating
-from cluster.local.first_layout import record_creating_command, was_created_as_server
-from cluster.local.hosts import record_folder_location
+from cluster.local.first_layout import record_creating_command, was_created_by_server_command
+from cluster.local.hosts import record_cluster_folder_path
 from cluster.local.key_files import replace_root_secret
 from cluster.local.settings import change_settings
 from cluster.local.setup import decode_host_config_backup, encode_host_config_backup
@@ -135,9 +135,12 @@ def test_the_setup_of_an_earlier_release_has_only_the_dialect_to_show_a_server(t
 def test_only_a_folder_of_an_earlier_release_takes_its_first_layout_from_the_dialect(tmp_path, like_minio):
     config = change_settings(remains(tmp_path), {"s3.like_minio": like_minio}, write=True)
     config.host_file(FIRST_LAYOUT_FILE).unlink(missing_ok=True)
-    assert was_created_as_server(config) == like_minio
+    assert was_created_by_server_command(config) == like_minio
     record_creating_command(config)
-    assert was_created_as_server(change_settings(config, {"s3.like_minio": not like_minio}, write=True)) == like_minio
+    assert (
+        was_created_by_server_command(change_settings(config, {"s3.like_minio": not like_minio}, write=True))
+        == like_minio
+    )
 
 
 def move_into_a_pack(layout):
@@ -191,7 +194,7 @@ def test_the_secret_settings_of_a_setup_are_sealed(tmp_path):
     )
     setup = decode_host_config_backup(packed := encode_host_config_backup(config))
     assert b"s3cret" not in packed
-    assert setup.decrypt_secrets(config.path("cluster.key")).apply_to(setup.config) == config
+    assert setup.decrypt_secrets(config.path("cluster.key")).apply_to_config(setup.config) == config
 
 
 def test_damage_and_the_files_of_later_writes_are_among_the_warnings(tmp_path):
@@ -262,7 +265,7 @@ def test_a_copy_of_the_folder_does_not_take_the_disks_of_its_original(tmp_path, 
     remains(tmp_path)
     recover(tmp_path, "--yes")  # the configuration names the disks from here on
     (tmp_path / "c" / "run").mkdir(exist_ok=True)
-    record_folder_location(load(tmp_path / "c" / FILE_NAME))
+    record_cluster_folder_path(load(tmp_path / "c" / FILE_NAME))
     if state == "interrupted":
         with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):  # noqa: PT012
             patch.setattr(command.steps, "adopt_disk", lambda *_: 1 / 0)
@@ -325,7 +328,7 @@ def test_members_move_to_their_drives_also_after_kills(tmp_path):
     before = [sorted(files(tmp_path / "c" / f"meta-{slot}").values()) for slot in (1, 2, 3)]
     drives = tuple(str(tmp_path / name) for name in ("d1", "d2", "d3"))
     for rename in count(1):
-        if not killed_at(rename, lambda: spread_members(load(tmp_path / "c" / FILE_NAME), drives)):
+        if not killed_at(rename, lambda: spread_members_over_folders(load(tmp_path / "c" / FILE_NAME), drives)):
             break
     folders = [Path(node.directory) for node in load(tmp_path / "c" / FILE_NAME).member]
     assert tuple(str(one.parent) for one in folders) == drives

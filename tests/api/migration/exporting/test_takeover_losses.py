@@ -19,8 +19,8 @@ def test_named_losses_are_spared_and_without_the_names_all_earlier_objects(tmp_p
     takeover = TakeoverConfig(fingerprint="", finished="1970-01-02T00:00:00Z", losses=count, first_losses=NAMES)
     losses = ItemsNotTakenOver.load(SimpleNamespace(takeover=takeover, home=tmp_path))
     objects = (("box", "a"), ("box", "b"), ("Bad_Name", "c"), ("box", "ab"))
-    assert [key for bucket, key in objects if losses.may_include(bucket, key, date_ms)] == spared.split()
+    assert [key for bucket, key in objects if losses.may_include_version(bucket, key, date_ms)] == spared.split()
 
 
 def test_a_cluster_without_a_takeover_spares_nothing():
-    assert not ItemsNotTakenOver.load(Config(format=1, cluster_id="")).may_include("box", "a", 0)
+    assert not ItemsNotTakenOver.load(Config(format=1, cluster_id="")).may_include_version("box", "a", 0)

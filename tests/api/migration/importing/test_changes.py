@@ -43,7 +43,7 @@ def test_a_pass_over_changed_keys_lists_no_bucket_and_keeps_the_totals_and_failu
             assert (report.count.source, report.count.present, list(report.failed.first)) == (3, 2, ["box/bad"])
             objects["bad"] = good
             passes.run(["box"], {})
-        assert (report.count.present, report.deleted, report.summarize_state(kept_buckets=0)) == (
+        assert (report.count.present, report.deleted, report.summarize_comparison_with_source(kept_buckets=0)) == (
             3,
             2,
             "equal to the source",

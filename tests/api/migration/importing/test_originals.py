@@ -43,7 +43,7 @@ async def run(source, target, old):
 
 
 def assert_equal(old, new, report):
-    assert report.summarize_state(kept_buckets=0) == "equal to the source", vars(report)
+    assert report.summarize_comparison_with_source(kept_buckets=0) == "equal to the source", vars(report)
     assert list(content(new, "box")) == list(content(old, "box"))
 
 
@@ -129,7 +129,7 @@ async def test_a_low_level_and_a_missing_right_are_named(level, reason):
             report = await in_thread(imported, source, target)
     assert (report.is_complete, report.equal, report.count.altered) == (True, 0, 1)
     assert any(NEW_IDS_NOTICE in line and reason in line for line in report.not_copied)
-    assert "equal" not in report.summarize_state(kept_buckets=0)
+    assert "equal" not in report.summarize_comparison_with_source(kept_buckets=0)
 
 
 async def test_a_wrong_checksum_is_named_in_every_run_and_fails_an_object_that_has_no_md5(target):

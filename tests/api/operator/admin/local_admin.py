@@ -6,7 +6,7 @@ import trio
 
 from api.client.progress import ProgressMeter
 from api.operator.admin.action import Admin
-from api.operator.admin.check.comparison import Comparison
+from api.operator.admin.check.comparison import MetadataDiskComparison
 from api.operator.admin.check.consistency import check_consistency
 from api.operator.admin.check.verification import Verification
 from api.operator.admin.disks.remove import plan_removal
@@ -35,14 +35,14 @@ def admin_of(o):
 
 async def compare(o, counters=None, *, repair=False):
     """As `trilith check`."""
-    return await Comparison(admin_of(o), counters or WrongCounters()).run(repair=repair)
+    return await MetadataDiskComparison(admin_of(o), counters or WrongCounters()).run(repair=repair)
 
 
 async def read_and_compare(o, scope=None, *, repair=False):
     """As `trilith check --read`."""
     reading = Verification(admin_of(o), scope)
     await reading.run()
-    return (await Comparison(admin_of(o), WrongCounters(), reading).run(repair=repair)).report
+    return (await MetadataDiskComparison(admin_of(o), WrongCounters(), reading).run(repair=repair)).report
 
 
 async def check(o, *, repair=False, disks=3):

@@ -33,11 +33,11 @@ class Hosts:
             self.now += 5
             for name in reversed(up):
                 ledger, facts = self.ledgers[name], SimpleNamespace(findings=findings * (name in seeing), **state)
-                news = ledger.decide_alerts(facts, {one: self.ledgers[one].own for one in up}, self.now)
+                news = ledger.select_alerts_to_send(facts, {one: self.ledgers[one].own for one in up}, self.now)
                 if (news.begun or news.ended) and name in failing:
                     ledger.own.failures += 1
                 elif news.begun or news.ended:
-                    ledger.record_sent(news, -ord(name))  # the clocks are wrong
+                    ledger.record_sent_alerts(news, -ord(name))  # the clocks are wrong
                     sent += [f"{name}+"] * len(news.begun) + [f"{name}-"] * len(news.ended)
         return sent
 
@@ -112,7 +112,7 @@ def test_a_failed_drive_has_one_alert_at_its_start_and_one_when_the_repair_has_e
         nonlocal now
         facts = SimpleNamespace(findings=[finding] * bool(finding), state="degraded", hosts=[], leader="a", unknown=[])
         for now in range(now, now + seconds, 5):  # noqa: B020 - the clock goes on
-            ledger.record_sent(news := ledger.decide_alerts(facts, {}, now), now)
+            ledger.record_sent_alerts(news := ledger.select_alerts_to_send(facts, {}, now), now)
             yield from ["begun"] * len(news.begun) + ["ended"] * len(news.ended)
 
     ledger, now = AlertLedger("api-1", {}), 0

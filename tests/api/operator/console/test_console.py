@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from api.operator.console.traffic import quantile
+from api.operator.console.traffic import response_time_quantile
 from cluster.config import S3Config
 from tests.api.operator.console.signed_in import Browser, signed_in
 from tests.api.protocols.s3.permissions.users import allow, user
@@ -221,8 +221,8 @@ async def test_requests_become_samples() -> None:
 
 def test_response_times_are_interpolated_within_their_bucket() -> None:
     counts = [0] * 17
-    assert quantile(counts, 0.5) == 0
+    assert response_time_quantile(counts, 0.5) == 0
     counts[1] = 4  # 1 to 2.5 ms
-    assert quantile(counts, 0.5) == pytest.approx(0.00175)
+    assert response_time_quantile(counts, 0.5) == pytest.approx(0.00175)
     counts[16] = 4  # over 5 minutes
-    assert quantile(counts, 0.99) == 300
+    assert response_time_quantile(counts, 0.99) == 300

@@ -63,9 +63,9 @@ async def test_a_session_ends_with_its_key() -> None:
 async def test_a_session_of_root_ends_with_its_secret() -> None:
     async with signed_in() as (cluster, browser):
         keyring, other = cluster.apps.key_updates._keyring, "another-root-secret"
-        assert keyring.replace_root(Credentials(ACCESS, other), [SECRET])
+        assert keyring.replace_root_secret(Credentials(ACCESS, other), [SECRET])
         assert (await browser.call("GET", "/rest/buckets")).status == 200  # for a while, both secrets are accepted
-        assert keyring.replace_root(Credentials(ACCESS, other))
+        assert keyring.replace_root_secret(Credentials(ACCESS, other))
         refused(await browser.call("GET", "/session"), 401, "Unauthorized")
 
 

@@ -12,7 +12,7 @@ import trio
 from api.client.s3 import S3Client
 from api.host.joining.shared_secret import derive_shared_token
 from api.operator.declarations import schema
-from api.operator.declarations.export import export
+from api.operator.declarations.export import export_cluster_declaration
 from api.operator.declarations.file.writing import format_toml, write_secret_files
 from api.operator.declarations.site import TargetCluster
 from api.protocols.rest.routes import path_template
@@ -88,13 +88,13 @@ async def test_an_export_carries_every_setting_to_a_new_cluster(tmp_path, everyt
         assert "sesame" not in done.output + exported
         assert "no stored secret" in (await second.apply(exported, code=1)).stderr
 
-        found = await export(inside(first), with_secrets=True)
+        found = await export_cluster_declaration(inside(first), with_secrets=True)
         assert found.warnings == ["another cluster first needs the class GLACIER; see `trilith class add`"]
         with_secrets = format_toml(write_secret_files(tmp_path / "secrets", found.declaration))
         assert {file.stat().st_mode & 0o777 for file in (tmp_path / "secrets").iterdir()} == {0o600}
         await second.apply(with_secrets)
         assert await second.export() == exported
-        assert await export(inside(second), with_secrets=True) == found
+        assert await export_cluster_declaration(inside(second), with_secrets=True) == found
 
         revision = (await inside(second).read(GetSpace())).space.revision
         for text in (with_secrets, exported, everything):

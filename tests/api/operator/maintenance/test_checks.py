@@ -58,16 +58,16 @@ async def test_a_stopped_check_leaves_no_process_that_holds_the_lock(monkeypatch
 
 
 async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(monkeypatch, tmp_path) -> None:
-    starts, gate, pieces = tmp_path / "starts", tmp_path / "gate", slow_work._RunningWork.stream_body
+    starts, gate, pieces = tmp_path / "starts", tmp_path / "gate", slow_work._RunningSlowRequest.stream_body
     with_program(monkeypatch, tmp_path, f"echo >>{starts}; until [ -e {gate} ]; do sleep 0.02; done; echo lost; exit 8")
 
     async def cut_once(_run):
-        monkeypatch.setattr(slow_work._RunningWork, "stream_body", lambda run: gate.touch() or pieces(run))
+        monkeypatch.setattr(slow_work._RunningSlowRequest, "stream_body", lambda run: gate.touch() or pieces(run))
         yield b" "
         await until(starts.exists)
         raise Unavailable("ConnectionLost", "cut")
 
-    monkeypatch.setattr(slow_work._RunningWork, "stream_body", cut_once)
+    monkeypatch.setattr(slow_work._RunningSlowRequest, "stream_body", cut_once)
     monkeypatch.setattr(check_command, "POLL_S", 0)
     async with commands() as (trilith, cluster), served(cluster, operator=True) as port:
         check = partial(trilith, "check", "--endpoint", port.endpoint)

@@ -4,7 +4,7 @@ import time
 
 import msgspec
 
-from api.operator.growth import UsageSample, growth_between, samples_to_retain
+from api.operator.growth import UsageSample, growth_between_samples, samples_to_retain
 from api.operator.schema import GrowthFacts
 from tests.api.operator.status.watched import watched
 
@@ -18,10 +18,10 @@ def test_the_rate_is_that_of_about_the_last_day_on_the_same_drives():
         kept = samples_to_retain(
             kept, last := UsageSample(3600 * hour, 10_000, used, {"logs": used // 2, "old": 999 - hour})
         )
-    assert growth_between(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
-    assert growth_between(last, UsageSample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
-    assert growth_between(last, UsageSample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
-    assert growth_between(last, last, 480) is None
+    assert growth_between_samples(kept[0], last, 480) == GrowthFacts(28 * 3600, 240, 2 * DAY_S, {"logs": 120})
+    assert growth_between_samples(last, UsageSample(last.at_s + DAY_S, 10_000, 0, {}), 480).full_in_s is None
+    assert growth_between_samples(last, UsageSample(last.at_s + 3600, 10_000, 9000, {}), 480).full_in_s is None
+    assert growth_between_samples(last, last, 480) is None
     for other in (UsageSample(0, 10_000, 0, {}), UsageSample(last.at_s, 20_000, 0, {})):
         assert samples_to_retain(kept, other) == [other]
 

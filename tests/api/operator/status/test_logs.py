@@ -12,7 +12,7 @@ from api.cli.main import main
 from cluster.config import Config
 from cluster.local import log_search
 from cluster.local.log_search import HostLog, LogFilter, search_logs
-from cluster.local.role_logs import rotate_if_large
+from cluster.local.role_logs import rotate_log_if_large
 from metaraft.protocol.messages import Method
 from tests.api.operator.status.watched import watched
 from tests.polling import TIMEOUT_S
@@ -38,7 +38,7 @@ def test_lines_are_merged_filtered_and_followed_over_a_rotation(tmp_path, monkey
     ends = search_logs(config, LogFilter()).ends
     log(tmp_path, "api-1", 4, b"crash\xff", None)
     log(tmp_path, "api-1", 5, "c")
-    rotate_if_large(tmp_path / "run/api-1.log", 0)
+    rotate_log_if_large(tmp_path / "run/api-1.log", 0)
     log(tmp_path, "api-1", 6, "d", "critical")
     assert events() == "a b crash\ufffd c d"
     assert events(after=ends, requests=True) == events(since="2026-03-01T09:30:04.000") == "crash\ufffd c d"

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from api.core.data.layout import DiskLocation
-from api.operator.status.protection import ClusterLayout, assess_protection
+from api.operator.status.protection import ClusterLayout, assess_failure_tolerance
 from metaraft.protocol.model import ErasureCoded
 
 THREE_HOSTS = "survives the loss of any one of three hosts"
@@ -114,12 +114,12 @@ def no_host(host: str, why: str) -> str:
 def test_a_layout_survives_what_its_hardware_survives(
     layout: ClusterLayout, host: bool, drive: bool, summary: list
 ) -> None:
-    found = assess_protection(layout, [])
+    found = assess_failure_tolerance(layout, [])
     assert (found.survives_host, found.survives_drive, found.summary) == (host, drive, summary)
 
 
 def test_only_the_first_buckets_with_one_copy_are_named() -> None:
-    found = assess_protection(cluster("a1 b2 c3", "a1x b2y c3z"), list("abcdefg"))
+    found = assess_failure_tolerance(cluster("a1 b2 c3", "a1x b2y c3z"), list("abcdefg"))
     assert found.summary == [
         THREE_HOSTS,
         "buckets with one copy do not survive the loss of a disk: a, b, c, d, e and 2 more",
@@ -138,18 +138,20 @@ CODED = "buckets with erasure coding 4+2 survive the loss of any 2 disks"
     ],
 )
 def test_a_coding_survives_the_loss_of_m_disks(disks, host, drive, last):
-    found = assess_protection(replace(cluster("a1 b2 c3", disks), codings={ErasureCoded(4, 2): ["photos"]}), [])
+    found = assess_failure_tolerance(replace(cluster("a1 b2 c3", disks), codings={ErasureCoded(4, 2): ["photos"]}), [])
     assert (found.survives_host, found.survives_drive, found.summary[-1]) == (host, drive, last)
 
 
 def test_a_drive_with_more_than_m_disks_is_not_survived():
     layout = replace(cluster("a7 a8 a9", "a1p a2q a2r a3s a4t", copies=5), codings={ErasureCoded(4, 1): ["photos"]})
     why = "objects with erasure coding 4+1 may have too many fragments on chunk-2, chunk-3"
-    assert f"no protection against the loss of the drive of chunk-2: {why}" in assess_protection(layout, []).summary
+    assert (
+        f"no protection against the loss of the drive of chunk-2: {why}" in assess_failure_tolerance(layout, []).summary
+    )
 
 
 def test_no_host_may_be_lost_while_chunks_are_not_spread() -> None:
-    facts = assess_protection(cluster("a1 b2 c3", "a1a b2b c3c"), [], is_spread=False)
+    facts = assess_failure_tolerance(cluster("a1 b2 c3", "a1a b2b c3c"), [], is_spread=False)
     assert not facts.survives_host
     assert facts.summary == [
         "the loss of a host cannot be tolerated yet: the steward is still spreading chunks over the hosts"

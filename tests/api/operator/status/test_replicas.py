@@ -41,7 +41,7 @@ async def test_a_sample_without_chunks_of_a_stopped_disk_proves_nothing(monkeypa
     monkeypatch.setattr(replicas, "SAMPLE_MAX", 2)
     async with watched(chunkds=4) as w:
         await w.commit(ChangeDisk(disk_id(4), weight=0))
-        await w.cluster.apps.read_revision()
+        await w.cluster.apps.read_metadata_revision()
         await w.fill(3)
         await w.cluster.stop("chunk-4")
         await w.shows("degraded", 8, "chunks may have too few replicas; the steward has not scanned them yet")
@@ -53,7 +53,7 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
     spread(monkeypatch, {4: 2})
     async with watched(chunkds=4) as w:
         await w.commit(ChangeDisk(disk_id(4), zone="z2"))
-        await w.cluster.apps.read_revision()
+        await w.cluster.apps.read_metadata_revision()
         await w.fill(1)
         file = w.files()[0]
         await w.commit(DropHolder(Replicated(3), bytes.fromhex(file.name), disk_id(int(file.disk.name[-1]))))
@@ -98,7 +98,7 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
     spread(monkeypatch, {4: 2})
     async with watched(chunkds=4, stewards=1, level=level) as w:
         await w.commit(ChangeDisk(disk_id(1), weight=0))  # all chunks go to the other three disks
-        await w.cluster.apps.read_revision()
+        await w.cluster.apps.read_metadata_revision()
         await w.fill(3)
         await w.cluster.start("steward-1")
         await until(

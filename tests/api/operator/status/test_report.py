@@ -18,7 +18,8 @@ from tests.api.operator.status.watched import parse_command
 
 
 @pytest.mark.parametrize(
-    ("judge", "limit_s"), [(SectionReport.is_failing, FAILING_S), (SectionReport.is_stalled, STALLED_S)]
+    ("judge", "limit_s"),
+    [(SectionReport.is_work_failing_persistently, FAILING_S), (SectionReport.is_work_stalled, STALLED_S)],
 )
 async def test_work_is_stuck_only_while_every_reading_finds_it_unchanged(judge, limit_s, autojump_clock):
     seen, stuck = {}, []
@@ -31,7 +32,9 @@ async def test_work_is_stuck_only_while_every_reading_finds_it_unchanged(judge, 
 
 
 async def test_a_process_that_has_just_started_judges_a_failure_by_the_age_of_the_work():
-    assert [SectionReport("jobs", None, None).is_failing("a", age_s=age_s) for age_s in (1, 2 * FAILING_S)] == [
+    assert [
+        SectionReport("jobs", None, None).is_work_failing_persistently("a", age_s=age_s) for age_s in (1, 2 * FAILING_S)
+    ] == [
         False,
         True,
     ]

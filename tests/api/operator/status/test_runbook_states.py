@@ -177,7 +177,8 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
             file.flip(-1)
             node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
             assert (
-                await node.report_corrupt(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S) == "bad"
+                await node.report_corrupt_replica(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S)
+                == "bad"
             )
             await w.shows("degraded", 8, "1 chunk has no replica; " if number == 2 else "1 chunk has too few")
         assert value(await scrape(w.cluster), "trilith_lost_chunks") == 1

@@ -18,7 +18,7 @@ def usual_sync(*rounds):
         patch.setattr(waits, "_processor_times", lambda: (0.0, sum(queued for _, queued in spent)))
         for one in 40 * rounds:
             times.time_sync(lambda one=one: spent.append(one))
-        return times.typical()
+        return times.typical_durations()
 
 
 async def test_the_advice_names_the_cause(monkeypatch):

@@ -209,7 +209,7 @@ async def a_replica_rots(_patch):
         file = w.files()[0]
         file.zero()
         node = w.cluster.apps.nodes.node(disk_id(int(file.disk.name[-1])))
-        await node.report_corrupt(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S)
+        await node.report_corrupt_replica(bytes.fromhex(file.name), deadline=trio.current_time() + TIMEOUT_S)
         yield w
 
 
@@ -387,7 +387,7 @@ async def an_edge_falls_silent(patch):
     async with watched() as w:
         await send(w, "POST", "/edges", {"name": "near"})
         await w.shows("ok", 0, "the edge near has never reported")
-        await w.cluster.apps.edges.store_report("near", EdgeReport(), trio.current_time() + TIMEOUT_S)
+        await w.cluster.apps.edges.store_edge_report("near", EdgeReport(), trio.current_time() + TIMEOUT_S)
         patch.setattr(edge_facts, "SILENT_AFTER_S", 0)
         yield w
 

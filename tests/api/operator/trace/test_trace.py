@@ -67,7 +67,7 @@ async def test_a_trace_names_what_it_lacks_and_outlasts_its_relay(monkeypatch):
         await cluster.get("/buckets")
         assert (await reader.paths(1), reader.dropped) == ([], 1)
         await cluster.stop("chunk-1")
-        await until(cluster.apps.nodes.names_not_up)
+        await until(cluster.apps.nodes.names_of_daemons_not_up)
         page = await reader.page()
         assert (page["processes"], page["gap"]) == (["api-1"], True)
 

@@ -7,7 +7,7 @@ import trio
 from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 
-from api.protocols.iam.dialect import is_query_request
+from api.protocols.iam.dialect import is_iam_or_sts_request
 from api.protocols.iam.entities import access_keys
 from api.protocols.s3.auth.signature import parse
 from cluster.errors import OutcomeUnknown, Refused, Unavailable
@@ -75,7 +75,7 @@ async def test_a_post_may_have_a_query_with_empty_lists_and_no_region(service, q
     made = AWSRequest("POST", f"http://test/?{query}", data=body)
     SigV4Auth(ROOT, service, region).add_auth(made)
     request = message("POST", f"/?{query}", {"host": "test", **dict(made.headers.items())}, [body.encode()], len(body))
-    assert is_query_request(request.method, request.path, request.query, request.headers)
+    assert is_iam_or_sts_request(request.method, request.path, request.query, request.headers)
     response = await LocalIam().dialect.handle(replace(request, deadline=trio.current_time() + 5))
     assert response.error_code == code
 

@@ -9,7 +9,7 @@ from api.cli.main import main
 from api.core.access.external import LdapUser
 from api.core.access.policies.minio import validate_minio_policy
 from api.protocols.iam.ldap import users
-from api.protocols.iam.ldap.directory import Directory, directory_unavailable_error, fill_filter
+from api.protocols.iam.ldap.directory import Directory, directory_unavailable_error, fill_filter_template
 from cluster.config import FILE_NAME, Config, S3Config, dump, invalid, load
 from cluster.ldap import LdapConfig
 from cluster.local.settings import change_settings, setting_keys, setting_value
@@ -49,11 +49,11 @@ def test_a_bad_section_is_refused(change):
 @pytest.mark.parametrize("like_minio", [False, True])
 def test_sign_in_without_verified_tls_gets_a_warning_in_each_dialect(tmp_path, like_minio):
     config = replace(make_config(tmp_path, members=1, chunkds=1), ldap=LDAP, s3=S3Config(like_minio=like_minio))
-    assert config.sign_in_warning == ""
+    assert config.insecure_sign_in_warning == ""
     issuer = OidcConfig(issuer="https://a", audiences=("b",), policies=("c",), discovery_url="http://inner/keys")
     for key, section in {"ldap": replace(LDAP, tls="unverified"), "oidc": (issuer,)}.items():
         assert invalid(changed := replace(config, **{key: section})) is None
-        assert changed.sign_in_warning.startswith(key)
+        assert changed.insecure_sign_in_warning.startswith(key)
 
 
 def test_a_dn_matches_in_each_spelling_and_no_other_dn_does():
@@ -67,7 +67,7 @@ def test_a_policy_for_minio_keeps_the_name_of_the_user():
 
 
 def test_names_stay_text_in_a_filter():
-    assert fill_filter("(|(a=%s)(b=%d))", "*)(%d\0", "cn=a\\,%s") == r"(|(a=\2a\29\28%d\00)(b=cn=a\5c,%s))"
+    assert fill_filter_template("(|(a=%s)(b=%d))", "*)(%d\0", "cn=a\\,%s") == r"(|(a=\2a\29\28%d\00)(b=cn=a\5c,%s))"
 
 
 @pytest.mark.parametrize("password", ["", "\0", "\0more"])
@@ -114,8 +114,8 @@ async def test_a_recheck_that_gets_no_thread_stays_due(monkeypatch):
     ldap._look_ups.total_tokens = 1
     monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 0.05)
     ldap._look_ups.acquire_on_behalf_of_nowait("another")
-    assert not (await ldap._current_lookup(ann, 0)).has_answered
+    assert not (await ldap._get_or_refresh_user_lookup(ann, 0)).has_answered
     ldap._look_ups.release_on_behalf_of("another")
     monkeypatch.setattr(users, "_LOOKUP_TIMEOUT_S", 600)
     for _ in range(2):
-        assert ((await ldap._current_lookup(ann, 0)).has_answered, asked) == (True, ["ann"])
+        assert ((await ldap._get_or_refresh_user_lookup(ann, 0)).has_answered, asked) == (True, ["ann"])

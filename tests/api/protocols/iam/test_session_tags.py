@@ -40,7 +40,7 @@ def tags(**values: str) -> dict[str, str]:
 async def seen(iam: LocalIam, answer: HttpResponse) -> dict[str, object]:
     """The principal tags and the source identity that policies see in the session."""
     assert answer.status == 200, answer.body
-    known = await iam.keyring.open_session(answer.signer.access_key, answer.signer.token, deadline=math.inf)
+    known = await iam.keyring.decrypt_session_token(answer.signer.access_key, answer.signer.token, deadline=math.inf)
     facts = known.principal.caller.context.items()
     return {key.rpartition("/")[2]: value for key, value in facts if "principaltag" in key or "sourceid" in key}
 

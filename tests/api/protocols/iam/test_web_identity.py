@@ -165,7 +165,7 @@ async def test_each_user_of_any_issuer_gets_a_directory(issuer: str) -> None:
     await iam.done("PutRolePolicy", RoleName="web", PolicyName="p", PolicyDocument=document("s3:*", resource=home))
     parse(document("s3:*", resource=home, Principal="*", Condition=condition), "bucket", "bucket")
     keys = (await assume(iam, f"{start}:role/web", token(iss=issuer))).signer
-    caller = (await iam.keyring.open_session(keys.access_key, keys.token, deadline=math.inf)).principal.caller
+    caller = (await iam.keyring.decrypt_session_token(keys.access_key, keys.token, deadline=math.inf)).principal.caller
     for name, allowed in (("ann", True), ("ben", False)):
         assert decide(caller, "s3:PutObject", f"arn:aws:s3:::bucket/home/{name}/a", {}).allowed is allowed
 

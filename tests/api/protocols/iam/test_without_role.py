@@ -25,7 +25,7 @@ async def test_a_session_has_what_both_the_caller_and_its_policy_allow():
         policy = document("s3:PutObject", resource="arn:aws:s3:::default/in/*")
         narrow = await session(Client(users.cluster, ACCESS, SECRET), Action="AssumeRole", Policy=policy)
         assert [(await narrow("PUT", path)).status for path in ("/default/in/a", "/default/a")] == [200, 403]
-        key = await users.cluster.apps.keyring.open_session(narrow.access, narrow.token, deadline=float("inf"))
+        key = await users.cluster.apps.keyring.decrypt_session_token(narrow.access, narrow.token, deadline=float("inf"))
         assert (key.principal.kind, key.principal.caller.superuser) == ("user", False)
 
 

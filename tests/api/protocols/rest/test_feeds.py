@@ -114,7 +114,7 @@ async def test_requests_wait_for_their_prefix_take_no_place_of_others_and_end_wi
         nursery.start_soon(feeds.cancel_waits_on_stop, stopping)
         for prefix in "ab":
             nursery.start_soon(wait_for, prefix)
-        await until(lambda: feeds.waiting_requests == 2)
+        await until(lambda: feeds.waiting_request_count == 2)
         assert refused(await cluster.get(CHANGES), 503, "SlowDown")["limit"] == {"watchers_max": 2}
         await cluster.put("/buckets/box/objects/b1")
         await until(lambda: found == {"b": ["b1"]})
@@ -138,7 +138,7 @@ async def test_a_reader_needs_the_right_to_list_its_prefix_also_while_it_waits()
             refused(await cluster.call("GET", f"{CHANGES}?prefix=open/&wait=50", key=key), 403, "AccessDenied")
 
         nursery.start_soon(wait)
-        await until(lambda: cluster.apps.operations.feeds.waiting_requests)
+        await until(lambda: cluster.apps.operations.feeds.waiting_request_count)
         await cluster.call("DELETE", "/buckets/box/policy")
         await cluster.put("/buckets/box/objects/open/b")
 

@@ -89,10 +89,10 @@ class Dialect:
         self.handlers: dict[str, Handler] = {
             **BucketHandlers(
                 buckets, NewBucketAuthorizer(acls), regions, ImportHeaderAuthorizer(meta, acls.access.authorizer)
-            ).by_operation(),
-            **BucketAccessHandlers(acls).by_operation(),
-            **ListingHandlers(buckets, listing, regions, acls.access.authorizer).by_operation(),
-            **ConfigurationHandlers(buckets).by_operation(),
+            ).handlers_by_operation(),
+            **BucketAccessHandlers(acls).handlers_by_operation(),
+            **ListingHandlers(buckets, listing, regions, acls.access.authorizer).handlers_by_operation(),
+            **ConfigurationHandlers(buckets).handlers_by_operation(),
         }
         parts = S3Components(
             self._authentication,

@@ -52,11 +52,11 @@ class Caller:
         handlers = {
             **BucketHandlers(
                 buckets, NewBucketAuthorizer(acls), Regions(), ImportHeaderAuthorizer(meta, acls.access.authorizer)
-            ).by_operation(),
-            **BucketAccessHandlers(acls).by_operation(),
-            **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).by_operation(),
-            **ConfigurationHandlers(buckets).by_operation(),
-            **LifecycleHandlers(operations.lifecycles).by_operation(),
+            ).handlers_by_operation(),
+            **BucketAccessHandlers(acls).handlers_by_operation(),
+            **ListingHandlers(buckets, operations.listing, Regions(), access.authorizer).handlers_by_operation(),
+            **ConfigurationHandlers(buckets).handlers_by_operation(),
+            **LifecycleHandlers(operations.lifecycles).handlers_by_operation(),
             **build_object_handlers(operations, NewObjectAuthorizer(acls), limits, answers, DOMAINS),
         }
         self._authentication = FixedPrincipal()

@@ -77,7 +77,7 @@ async def test_look_ups_of_unknown_keys_are_limited_and_known_users_pass(monkeyp
         for _ in ("cached", "outdated"):
             assert await statuses("UNKNOWN", "wrong") == await statuses("ANNKEY", "wrong") == [503, 503]
             assert await statuses("ANNKEY", ANN_SECRET) == [200, 200]
-            monkeypatch.setattr("api.core.access.keyring.Keyring._is_current", lambda *_: False)
+            monkeypatch.setattr("api.core.access.keyring.Keyring._is_cached_key_current", lambda *_: False)
 
 
 @pytest.mark.parametrize("cap", ["connections_max", "connections_per_address_max"])

@@ -9,10 +9,10 @@ from api.runtime.http.conditions import (
     evaluate_read_conditions,
     failing_write_condition,
     http_date,
+    if_range_allows_range,
     parse_conditions,
     parse_date_ms,
     parse_entity_tags,
-    range_applies,
 )
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
@@ -130,7 +130,7 @@ def test_a_date_written_is_read_back(seconds: int) -> None:
 def test_no_value_breaks_the_parsers(text: str) -> None:
     parse_entity_tags(text, weak=True)
     parse_date_ms(text)
-    range_applies(text, "a", AT)
+    if_range_allows_range(text, "a", AT)
 
 
 @pytest.mark.parametrize(
@@ -138,4 +138,4 @@ def test_no_value_breaks_the_parsers(text: str) -> None:
     [(None, True), ('"a"', True), ('"b"', False), ('W/"a"', False), (SAME, True), (OLD, False), (NEW, False)],
 )
 def test_if_range_lets_a_range_stand_only_for_the_same_version(value: str | None, applies: bool) -> None:
-    assert range_applies(value, "a", AT + 1) is applies
+    assert if_range_allows_range(value, "a", AT + 1) is applies

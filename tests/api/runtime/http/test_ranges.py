@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.runtime.http.ranges import Span, content_range, parse_range, range_hint
+from api.runtime.http.ranges import Span, content_range, parse_range, requested_start_and_length
 from cluster.errors import Refused
 
 
@@ -95,7 +95,7 @@ def test_no_header_breaks_it_and_no_span_leaves_the_object(text: str, size: int)
 @given(st.integers(0, 10**20 - 1), st.integers(0, 10**20 - 1), st.integers(1, 10**12))
 def test_where_a_range_begins_is_known_before_its_size_is(first: int, last: int, size: int) -> None:
     for header in (f"bytes={first}-", f"bytes={first}-{last}", f"bytes=-{last}"):
-        hint, _ = range_hint(header)
+        hint, _ = requested_start_and_length(header)
         assert abs(hint) < 1 << 63
         try:
             span = parse_range(header, size)
@@ -107,4 +107,4 @@ def test_where_a_range_begins_is_known_before_its_size_is(first: int, last: int,
 
 @pytest.mark.parametrize("header", [None, "", "bytes", "bytes=", "bytes=-", "bytes=a-b", "bytes=1-2,4-5", "bytes=5-2"])
 def test_what_says_nothing_of_a_beginning_begins_at_0(header: str | None) -> None:
-    assert range_hint(header) == (0, None)
+    assert requested_start_and_length(header) == (0, None)

@@ -50,12 +50,12 @@ def test_a_new_drive_and_one_that_was_away_get_all_lines_without_an_additional_r
     server.write(4)
     server.use("c")
     server.write(6)
-    assert not server.files.needs_catch_up
+    assert not server.files.has_outdated_log_copy
     server.mount(server.folders[0])
     server.use("abc")
-    assert server.files.needs_catch_up
+    assert server.files.has_outdated_log_copy
     server.files.append(b"")
-    assert not server.files.needs_catch_up
+    assert not server.files.has_outdated_log_copy
     assert {*map(server.read, server.folders)} == {b"".join(server.lines)}
 
 
@@ -82,8 +82,8 @@ def test_a_drive_that_hangs_holds_up_no_other_and_catches_up(server, monkeypatch
         assert not file.is_relative_to(server.folders[0]) or thawed.wait(60)
         usual(file, lines)
 
-    thawed, usual = threading.Event(), audit_files._append
-    monkeypatch.setattr(audit_files, "_append", append)
+    thawed, usual = threading.Event(), audit_files._append_lines_to_file
+    monkeypatch.setattr(audit_files, "_append_lines_to_file", append)
     monkeypatch.setattr(audit_files, "WAIT_S", 0.3)
     server.write(3)
     thawed.set()

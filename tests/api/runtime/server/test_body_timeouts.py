@@ -9,21 +9,21 @@ import trio.testing
 from api.runtime.admission.request_slots import AdmissionTicket, RequestSlots
 from api.runtime.http.counters import RequestCounters
 from api.runtime.server.exchanges import AsgiExchange
-from api.runtime.server.http1 import approximate_scope
-from api.runtime.server.port import TimedBody
+from api.runtime.server.http1 import approximate_asgi_scope
+from api.runtime.server.port import TimeLimitedRequestBody
 from cluster.errors import Refused
 from cluster.limits import Limits
 
 
-def timed(receive: Any, limits: Limits) -> TimedBody:
-    scope = approximate_scope(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
+def timed(receive: Any, limits: Limits) -> TimeLimitedRequestBody:
+    scope = approximate_asgi_scope(b"PUT / HTTP/1.1") | {"client": None, "scheme": "http", "extensions": {}}
     exchange = AsgiExchange(scope, receive, None)
-    return TimedBody(
+    return TimeLimitedRequestBody(
         exchange, limits, RequestCounters(), AdmissionTicket(RequestSlots(limits), 0, exchange.claim_connection)
     )
 
 
-def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimedBody:
+def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimeLimitedRequestBody:
     """A body whose pieces arrive after the given delays; then nothing arrives."""
     left = list(pieces)
 
@@ -37,7 +37,7 @@ def body(pieces: list[tuple[float, bytes]], **limits: Any) -> TimedBody:
     return timed(receive, Limits(**limits))
 
 
-async def read(found: TimedBody, *, pause: float = 0) -> bytes:
+async def read(found: TimeLimitedRequestBody, *, pause: float = 0) -> bytes:
     data = b""
     async for piece in found:
         data += piece

@@ -41,7 +41,7 @@ async def test_few_responses_wait_at_a_time(autojump_clock: trio.testing.MockClo
     async def refuse(_request: Request) -> Response:
         return Response(403, error_code="SignatureDoesNotMatch")
 
-    handler = logins.with_login_delay(refuse)
+    handler = logins.with_failed_login_delay(refuse)
     request = Request("GET", b"/", b"", {}, unused, 0, "10.0.0.1", "", 0)  # type: ignore[arg-type]
     began, ended = trio.current_time(), list[float]()
 

@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 from api.runtime.server.http1 import (
     ChunkedDecoder,
     RequestHead,
-    approximate_scope,
+    approximate_asgi_scope,
     drop_empty_lines,
-    find_head_end,
-    parse_head,
+    find_request_head_end,
+    parse_request_head,
     response_head,
 )
 from cluster.errors import Refused
@@ -22,7 +22,7 @@ LIMITS = Limits()
 
 
 def head(*lines: bytes) -> RequestHead:
-    return parse_head(b"\r\n".join(lines), LIMITS)
+    return parse_request_head(b"\r\n".join(lines), LIMITS)
 
 
 def test_a_head_is_read_into_a_value() -> None:
@@ -98,7 +98,7 @@ CODES = {"BadRequest", "ExpectationFailed", "NotImplemented", "RequestHeadTooLar
 def test_no_bytes_break_the_parser(raw: bytes) -> None:
     for block in (raw, b"GET / HTTP/1.1\r\nHost: x\r\n" + raw):
         try:
-            found = parse_head(block, LIMITS)
+            found = parse_request_head(block, LIMITS)
         except Refused as error:
             assert error.code in CODES  # noqa: PT017 - either outcome is right
         else:
@@ -115,7 +115,7 @@ def test_a_chunked_body_is_the_same_however_it_is_cut(pieces: list[bytes], step:
     for start in range(0, len(raw), step):
         buffer += raw[start : start + step]
         while not chunked.done:
-            data = chunked.decode_next(buffer)
+            data = chunked.decode_next_body_bytes(buffer)
             if not data:
                 break
             got += data
@@ -128,7 +128,7 @@ def test_a_chunked_body_is_the_same_however_it_is_cut(pieces: list[bytes], step:
 def test_no_bytes_break_the_chunked_reader(raw: bytes) -> None:
     chunked, buffer = ChunkedDecoder(LIMITS), bytearray(raw)
     try:
-        while chunked.decode_next(buffer):
+        while chunked.decode_next_body_bytes(buffer):
             pass
     except Refused as error:
         assert error.code in CODES  # noqa: PT017 - either outcome is right
@@ -141,27 +141,28 @@ def test_no_bytes_break_the_chunked_reader(raw: bytes) -> None:
 )
 def test_a_chunk_line_that_is_none_is_refused(raw: bytes) -> None:
     with pytest.raises(Refused):
-        ChunkedDecoder(LIMITS).decode_next(bytearray(raw + b"hello\r\n0\r\n\r\n"))
+        ChunkedDecoder(LIMITS).decode_next_body_bytes(bytearray(raw + b"hello\r\n0\r\n\r\n"))
 
 
 def test_a_head_is_found_once_and_its_limit_counts_its_blank_line() -> None:
     most = LIMITS.request_head_bytes_max
     exact = b"GET / HTTP/1.1\r\nX: " + b"a" * (most - 23) + b"\r\n\r\n"
     assert len(exact) == most
-    assert find_head_end(bytearray(exact), 0, LIMITS) == most - 4
-    assert find_head_end(bytearray(exact[:-1]), 0, LIMITS) == -1
-    assert find_head_end(bytearray(exact), most - 1, LIMITS) == most - 4
+    assert find_request_head_end(bytearray(exact), 0, LIMITS) == most - 4
+    assert find_request_head_end(bytearray(exact[:-1]), 0, LIMITS) == -1
+    assert find_request_head_end(bytearray(exact), most - 1, LIMITS) == most - 4
     with pytest.raises(Refused):
-        find_head_end(bytearray(b"GET / HTTP/1.1\r\nX: a" + exact[19:]), 0, LIMITS)
+        find_request_head_end(bytearray(b"GET / HTTP/1.1\r\nX: a" + exact[19:]), 0, LIMITS)
 
 
 def test_what_was_searched_is_not_searched_again() -> None:
     """Else a head that comes byte by byte costs the square of its length."""
     raw = bytearray(b"GET / HTTP/1.1\nX: a")
-    assert find_head_end(raw, len(raw), LIMITS) == -1
+    assert find_request_head_end(raw, len(raw), LIMITS) == -1
     with pytest.raises(Refused):
-        find_head_end(raw, raw.index(b"\n"), LIMITS)
-    assert find_head_end(bytearray(b"GET / HTTP/1.1\r\n"), 15, LIMITS) == -1  # the line feed's CR came before it
+        find_request_head_end(raw, raw.index(b"\n"), LIMITS)
+    # The line feed's CR came before it.
+    assert find_request_head_end(bytearray(b"GET / HTTP/1.1\r\n"), 15, LIMITS) == -1
 
 
 def test_empty_lines_before_a_request_are_dropped_however_they_are_cut() -> None:
@@ -169,22 +170,22 @@ def test_empty_lines_before_a_request_are_dropped_however_they_are_cut() -> None
     for byte in b"\r\n\r\nGET":
         buffer.append(byte)
         drop_empty_lines(buffer)
-        assert find_head_end(buffer, 0, LIMITS) == -1
+        assert find_request_head_end(buffer, 0, LIMITS) == -1
     assert buffer == b"GET"
 
 
 @given(st.binary(max_size=60))
 def test_something_is_made_of_each_head_that_was_refused(raw: bytes) -> None:
-    found = approximate_scope(raw)
+    found = approximate_asgi_scope(raw)
     assert found["raw_path"].isascii()
     assert len(list(found["headers"])) == raw.count(b"\n")
 
 
 def test_of_a_head_that_was_refused_all_is_known_that_tells_its_dialect() -> None:
-    found = approximate_scope(b"PUT /b/k?c=d HTTP/1.1\r\nHOST: x\r\nAuthorization : Basic x\r\nX-A: b\0")
+    found = approximate_asgi_scope(b"PUT /b/k?c=d HTTP/1.1\r\nHOST: x\r\nAuthorization : Basic x\r\nX-A: b\0")
     assert (found["method"], found["raw_path"], found["query_string"]) == ("PUT", b"/b/k", b"c=d")
     assert dict(found["headers"]) == {b"host": b"x", b"authorization": b"Basic x", b"x-a": b"b\0"}
-    assert approximate_scope(b"")["raw_path"] == b""
+    assert approximate_asgi_scope(b"")["raw_path"] == b""
 
 
 def test_an_answers_head_has_what_it_must_and_no_line_end_of_a_value_comes_through() -> None:

@@ -2,41 +2,41 @@
 
 import trio
 
-from api.runtime.server.request_limit import REQUESTS_MIN, RequestLimit
+from api.runtime.server.request_limit import REQUESTS_MIN, AdaptiveRequestLimit
 from cluster.errors import Unavailable
 from cluster.limits import Limits, Timings
 
 
-def limit(**limits: int) -> RequestLimit:
-    return RequestLimit(Limits(**limits), Timings(metadata_deadline_s=5))
+def limit(**limits: int) -> AdaptiveRequestLimit:
+    return AdaptiveRequestLimit(Limits(**limits), Timings(metadata_deadline_s=5))
 
 
 def test_slow_reads_lower_the_limit_below_the_requests_in_progress() -> None:
     found = limit()
-    found.adjust_to_latency(read_s=0.9, in_flight=500)
+    found.adjust_to_metadata_latency(read_s=0.9, in_flight=500)
     assert found.requests_max == 512
-    found.adjust_to_latency(read_s=1.1, in_flight=400)
+    found.adjust_to_metadata_latency(read_s=1.1, in_flight=400)
     assert found.requests_max == 300
     for _ in range(20):
-        found.adjust_to_latency(read_s=3, in_flight=found.requests_max)
+        found.adjust_to_metadata_latency(read_s=3, in_flight=found.requests_max)
     assert found.requests_max == REQUESTS_MIN
 
 
 def test_the_limit_rises_to_the_configured_one_within_seconds() -> None:
     found = limit()
-    found.adjust_to_latency(read_s=4, in_flight=0)
+    found.adjust_to_metadata_latency(read_s=4, in_flight=0)
     rounds = 0
     while found.requests_max < 512:
-        found.adjust_to_latency(read_s=0.01, in_flight=10)
+        found.adjust_to_metadata_latency(read_s=0.01, in_flight=10)
         rounds += 1
     assert rounds < 25
-    found.adjust_to_latency(read_s=0.01, in_flight=10)
+    found.adjust_to_metadata_latency(read_s=0.01, in_flight=10)
     assert found.requests_max == 512
 
 
 def test_a_configured_limit_below_the_lowest_one_holds() -> None:
     found = limit(requests_in_flight_max=5)
-    found.adjust_to_latency(read_s=4, in_flight=5)
+    found.adjust_to_metadata_latency(read_s=4, in_flight=5)
     assert found.requests_max == 5
 
 

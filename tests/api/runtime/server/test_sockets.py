@@ -19,12 +19,12 @@ from api.runtime.server.connection_limits import Connections, tls_context
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.request_log import request_ids
 from api.runtime.server.server import serve
-from api.runtime.server.sockets import Listener, address_of, bind
+from api.runtime.server.sockets import Listener, bind, socket_address_of
 from cluster.config import ApiConfig
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
-from cluster.ports import parse_listen, refuse_insecure_listen
+from cluster.ports import parse_listen_address, refuse_insecure_listen
 from tests.api.runtime.server.local_server import echo, in_json
 from tests.polling import until
 from tests.steady import skip_idle_time
@@ -46,14 +46,14 @@ def test_another_address_needs_tls_or_an_explicit_word(listen: str) -> None:
 @pytest.mark.parametrize("listen", ["", "9000", ":9000", "127.0.0.1", "127.0.0.1:x", "127.0.0.1:70000"])
 def test_a_listen_address_that_is_none_is_refused(listen: str) -> None:
     with pytest.raises(Refused, match="HOST:PORT"):
-        parse_listen(listen)
+        parse_listen_address(listen)
 
 
 def test_processes_share_a_port_only_when_they_say_so() -> None:
     with bind("127.0.0.1:0", shared=True) as one:
-        listen = address_of(one)
+        listen = socket_address_of(one)
         with bind(listen, shared=True) as other:
-            assert address_of(other) == listen
+            assert socket_address_of(other) == listen
         with pytest.raises(Refused, match="cannot listen"):
             bind(listen, shared=False)
 
@@ -125,7 +125,9 @@ def test_connections_that_wait_are_accepted_in_batches() -> None:
     with bind("127.0.0.1:0", shared=False) as bound, ExitStack() as clients:
         for _ in range(10):
             clients.enter_context(socket.create_connection(bound.getsockname()))
-        batches = [[clients.enter_context(one) for one, _ in Listener(bound).accept_pending(8)] for _ in range(3)]
+        batches = [
+            [clients.enter_context(one) for one, _ in Listener(bound).accept_pending_connections(8)] for _ in range(3)
+        ]
     assert [*map(len, batches)] == [8, 2, 0]
 
 

@@ -14,9 +14,9 @@ from api.runtime.workers.throttle import BandwidthLimiter, throttled
 from api.runtime.workers.worker import (
     Worker,
     record_error,
-    record_iteration_completed,
-    record_postponed,
-    record_progress,
+    record_postponed_retry,
+    record_step_progress,
+    record_worker_loop_iteration,
     run_workers,
 )
 from api.steward.garbage_collector import GarbageCollector
@@ -83,7 +83,7 @@ async def test_garbage_is_collected_each_minute_and_sooner_when_a_disk_is_nearly
     async with trio.open_nursery() as nursery:
         nursery.start_soon(run_workers, [collector.worker(1)], TIMINGS)
         await trio.sleep(125)
-        horizon.add_sample(0, 0, nearly_full=True)
+        horizon.add_revision_sample(0, 0, nearly_full=True)
     await run_workers([collector.worker(2)], TIMINGS)
     assert rounds.times == [0, 60, 61, 121, 136, 151, 151]
 
@@ -133,7 +133,7 @@ async def test_a_step_is_stuck_only_when_it_has_stopped_making_progress(autojump
 async def test_an_error_that_a_step_survives_counts_until_a_retry_succeeds(autojump_clock):
     async def step():
         if trio.current_time() % 60:
-            record_postponed()
+            record_postponed_retry()
         elif trio.current_time() < 120:
             record_error(BUSY, "chunk-2")
         return 15
@@ -145,7 +145,7 @@ async def test_progress_ends_a_failure_only_when_the_step_outlasts_the_failed_on
     async def step():
         for _ in range(100 if trio.current_time() < 300 else 1000):
             await trio.sleep(1)
-            record_progress()
+            record_step_progress()
         raise BUSY
 
     assert await conditions(step, 190, 290, 390, 600) == ["retrying", "failing", "failing", "ok"]
@@ -161,7 +161,7 @@ async def test_an_endless_step_fails_while_one_of_its_tasks_does(autojump_clock)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(task)
             while True:
-                record_iteration_completed()
+                record_worker_loop_iteration()
                 await trio.sleep(3)
 
     assert await conditions(step, 5, 49, 2 * STUCK_S) == ["ok", "failing", "ok"]

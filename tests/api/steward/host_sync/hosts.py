@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import trio
 from msgspec.structs import replace
 
-from api.operator.status.host_sync import report_hosts
+from api.operator.status.host_sync import report_out_of_sync_hosts
 from api.operator.status.report import SectionReport, StatusPollState
 from api.steward.host_sync.follower import HostSync
-from api.steward.host_sync.items import read_item
+from api.steward.host_sync.items import read_shared_item
 from api.steward.host_sync.registration import read_sync_state
 from api.steward.host_sync.sharing import own_decryption_key, share_items
 from chunkd.server import ChunkServer
@@ -52,9 +52,9 @@ class Host:
     async def share(self, changes, known=None):
         return await share_items(self.config, self.meta, own_decryption_key(self.config), changes, known)
 
-    async def replace_root(self):
+    async def replace_root_secret(self):
         write_credentials(self.folder / "credentials.json", Credentials("ROOT", SECRET))
-        return await self.share({ROOT_KEY: read_item(self.config, ROOT_KEY)})
+        return await self.share({ROOT_KEY: read_shared_item(self.config, ROOT_KEY)})
 
     @property
     def secret(self):
@@ -64,7 +64,7 @@ class Host:
         report = SectionReport(
             "host_sync", SimpleNamespace(config=self.config, facts=status_of([], []), memory=StatusPollState()), {}
         )
-        report_hosts(await read_sync_state(self.config, self.meta), NODES, report)
+        report_out_of_sync_hosts(await read_sync_state(self.config, self.meta), NODES, report)
         return [finding.text for finding in report.findings]
 
 

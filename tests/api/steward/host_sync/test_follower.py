@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from api.host import sharing
 from api.host.joining.invitation import public_certificate_files
 from api.steward.host_sync.follower import HostSync
-from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_item
+from api.steward.host_sync.items import CERTIFICATE_USE, SETTING_PREFIX, read_shared_item
 from api.steward.host_sync.registration import own_peer_check, read_sync_state, register_keys, revoke_host_keys
 from api.steward.host_sync.sharing import APPLIED_FILE, own_decryption_key
 from cluster.config import FILE_NAME, dump, load
@@ -71,7 +71,7 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_revoked_one_and_no_f
                 deadline=trio.current_time() + first.config.timings.metadata_deadline_s,
             )
 
-        files = await second.replace_root()
+        files = await second.replace_root_secret()
         await second.follow()
         assert await second.notes() == [
             "127.0.0.1 has not received the current root key; it will be updated when it is running"
@@ -145,7 +145,7 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         own.unlink()
         make_cluster_key(own)
         unknown = own.read_bytes()
-        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)})
+        await first.share({CLUSTER_KEY: read_shared_item(first.config, CLUSTER_KEY)})
         await third.follow()
         assert own.read_bytes() == (first.folder / "cluster.key").read_bytes()
         assert [copy.read_bytes() for copy in third.folder.glob("cluster.key.*")] == [unknown]
@@ -155,7 +155,7 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
 async def test_a_host_from_a_fork_takes_the_keys_of_the_others_and_keeps_its_own(tmp_path, was_shared, ahead):
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
-        await first.share({CLUSTER_KEY: read_item(first.config, CLUSTER_KEY)} if was_shared else {})
+        await first.share({CLUSTER_KEY: read_shared_item(first.config, CLUSTER_KEY)} if was_shared else {})
         await third.follow()
         (own := third.folder / "cluster.key").unlink()
         make_cluster_key(own)
@@ -173,10 +173,10 @@ async def test_a_joining_host_neither_brings_an_earlier_certificate_back_nor_rep
     async with three_hosts(tmp_path) as (first, second, third):
         await settle(first, second, third)
         public.add_certificate_names(first.folder / "tls", ["s3.example"])
-        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        await first.share({CERTIFICATE: read_shared_item(first.config, CERTIFICATE)})
         await second.follow()
         public.replace_ca_and_certificate(first.folder / "tls", ["s3.example"])
-        await first.share({CERTIFICATE: read_item(first.config, CERTIFICATE)})
+        await first.share({CERTIFICATE: read_shared_item(first.config, CERTIFICATE)})
         ca_cert, file = (first.folder / "tls/public-ca.pem").read_bytes(), third.folder / FILE_NAME
         own = [replace(api, tls_cert="/etc/own.pem", tls_key="/etc/own.key") for api in third.config.api]
         file.write_text(dump(replace(third.config, api=tuple(own))))
@@ -203,7 +203,7 @@ async def test_a_host_that_is_up_to_date_reads_nothing_more_until_something_chan
         with monkeypatch.context() as patched:
             patched.delattr("api.steward.host_sync.follower.apply_shared_items")
             await follower.sync_once(skips_settled=True)
-        await first.replace_root()
+        await first.replace_root_secret()
         await follower.sync_once(skips_settled=True)
         assert second.secret == SECRET
 

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client
-from api.steward.host_sync.items import item_has_content, read_item, write_items
+from api.steward.host_sync.items import item_has_content, read_shared_item, write_shared_items
 from api.steward.host_sync.sharing import renew_certificate
 from cluster.config import Config
 from cluster.host_files import CERTIFICATE
@@ -19,11 +19,11 @@ async def test_a_renewed_copy_of_an_earlier_certificate_is_no_difference_between
     with monkeypatch.context() as patch:
         patch.setattr(public, "LIFETIME_MAX", timedelta(days=20 * 365))
         public.install_or_issue_certificate(folder, public.PublicAccess("https://s3.example.com"), [])
-    shared = read_item(config, CERTIFICATE)
+    shared = read_shared_item(config, CERTIFICATE)
     await renew_certificate(config)
-    assert read_item(config, CERTIFICATE) != shared
-    write_items(config, {CERTIFICATE: shared})
-    assert read_item(config, CERTIFICATE) != shared
+    assert read_shared_item(config, CERTIFICATE) != shared
+    write_shared_items(config, {CERTIFICATE: shared})
+    assert read_shared_item(config, CERTIFICATE) != shared
     assert item_has_content(config, CERTIFICATE, shared)
     public.add_certificate_names(folder, ["10.0.0.9"])
     assert not item_has_content(config, CERTIFICATE, shared)

@@ -63,7 +63,7 @@ async def test_a_damaged_block_costs_only_its_records_and_they_are_repaired(tmp_
             await until(lambda: len(o.disks.nodes.up()) == 3)
         for key, data in contents.items():
             for other in o.disks.clients[1:]:  # so that the reader tries the damaged disk first
-                o.disks.nodes.back_off(other)
+                o.disks.nodes.back_off_from_daemon(other)
             assert await o.get(key) == data
         assert (await read_and_compare(o, repair=True)).made == hit > 0
         await assert_served_by_the_first_disk_alone(o, contents)

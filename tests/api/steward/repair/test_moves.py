@@ -59,7 +59,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         assert (found.step, found.made, found.left) == ("done", 0, 0)
         for node in o.disks.clients:
             await s.rounds(2)
-            await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
+            await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).delete_orphans_on_disk(node)
         assert set(replicas(o).values()) == {3}
 
 

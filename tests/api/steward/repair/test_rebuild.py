@@ -21,7 +21,7 @@ async def with_corrupt_blocks(o: LocalOperations, *blocks: int) -> tuple[ListedC
     ((name, row),) = rows(o).items()
     for number, block in enumerate(blocks):
         o.disks.flip(number, bytes.fromhex(name), block * BLOCK_BYTES)
-        await o.disks.clients[number].report_corrupt(bytes.fromhex(name), deadline=trio.current_time() + 10)
+        await o.disks.clients[number].report_corrupt_replica(bytes.fromhex(name), deadline=trio.current_time() + 10)
     return ListedChunk(Replicated(3), bytes.fromhex(name), row.size, row.holders), data
 
 
@@ -42,14 +42,17 @@ async def test_a_chunk_is_rebuilt_on_a_disk_that_takes_it_and_its_row_names_that
         for number, client in enumerate(o.disks.clients):
             if client.disk_id in row.holders:
                 o.disks.flip(number, chunk.chunk_id, number * BLOCK_BYTES)
-                assert await client.report_corrupt(chunk.chunk_id, deadline=trio.current_time() + 10) == "bad"
+                assert await client.report_corrupt_replica(chunk.chunk_id, deadline=trio.current_time() + 10) == "bad"
                 o.disks.files[number].full = True
             else:
                 spare = number
         disk_id = o.disks.clients[spare].disk_id
         assert await rebuild_chunk(o.meta, chunk, o.disks.clients, o.disks.config.timings) == disk_id
         assert disk_id in rows(o)[name].holders
-        assert await o.disks.clients[spare].report_corrupt(chunk.chunk_id, deadline=trio.current_time() + 10) == "good"
+        assert (
+            await o.disks.clients[spare].report_corrupt_replica(chunk.chunk_id, deadline=trio.current_time() + 10)
+            == "good"
+        )
         assert await o.get("k") == data
 
 
@@ -64,5 +67,5 @@ async def test_the_steward_restores_a_chunk_of_which_all_replicas_are_corrupt(tm
         reconciler = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await until(reconciler.repair_reported)
         for client in o.disks.clients:
-            assert await client.report_corrupt(chunk.chunk_id, deadline=trio.current_time() + 10) == "good"
+            assert await client.report_corrupt_replica(chunk.chunk_id, deadline=trio.current_time() + 10) == "good"
         assert await o.get("k") == data

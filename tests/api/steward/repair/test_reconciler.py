@@ -23,7 +23,7 @@ from metaraft.protocol.command_and_query import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.commands.steward import RecordUnderReplicated, ReportRepair, ReportSlices
-from metaraft.protocol.levels import required_level
+from metaraft.protocol.levels import required_feature_level
 from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
 from metaraft.protocol.queries.chunks import GetSliceScans, ListChunks, ListedChunk
 from metaraft.protocol.slices import Share
@@ -163,13 +163,13 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
         else:
             o.disks.chunk_file(1, chunk_id).unlink()
         node = o.disks.clients[1]
-        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) != "good"
+        assert await node.report_corrupt_replica(chunk_id, deadline=trio.current_time() + 5) != "good"
         repair = reconciler_of(o)
         await until(lambda: (found := o.disks.nodes.status()[1].status) and (found.bad or found.missing))
         assert await repair.repair_reported() == 1
         status = await node.status(deadline=trio.current_time() + 5)
         assert (status.bad, status.missing) == ((), ())
-        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) == "good"
+        assert await node.report_corrupt_replica(chunk_id, deadline=trio.current_time() + 5) == "good"
         assert o.disks.chunk_file(1, chunk_id).read_bytes() == o.disks.chunk_file(0, chunk_id).read_bytes()
         await assert_whole(o, "k", data)
 
@@ -256,11 +256,11 @@ async def test_a_corrupt_orphan_in_quarantine_is_deleted(tmp_path: Path) -> None
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.flip(0, chunk_id, 100)
         node = o.disks.clients[0]
-        assert await node.report_corrupt(chunk_id, deadline=trio.current_time() + 5) == "bad"
+        assert await node.report_corrupt_replica(chunk_id, deadline=trio.current_time() + 5) == "bad"
         await delete(o, "k")
         await until(lambda: any(state.status and state.status.bad for state in o.disks.nodes.status()))
         await s.rounds(4)
-        await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
+        await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).delete_orphans_on_disk(node)
         assert (await node.status(deadline=trio.current_time() + 5)).bad == ()
 
 
@@ -305,7 +305,7 @@ async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
         for chunk_id in rows(o):
             chunk = bytes.fromhex(chunk_id)
             o.disks.chunk_file(0, chunk).unlink()
-            await o.disks.clients[0].report_corrupt(chunk, deadline=trio.current_time() + 5)
+            await o.disks.clients[0].report_corrupt_replica(chunk, deadline=trio.current_time() + 5)
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
         await until(lambda: (status := o.disks.nodes.status()[0].status) and len(status.missing) >= 4)
         began = trio.current_time()
@@ -322,7 +322,7 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path) -> No
         assert await counted(o) is None
         for number, client in enumerate(o.disks.clients):
             o.disks.chunk_file(number, chunk_id).unlink()
-            await client.report_corrupt(chunk_id, deadline=trio.current_time() + 30)
+            await client.report_corrupt_replica(chunk_id, deadline=trio.current_time() + 30)
         lost = trio.Event()
 
         async def notice(command: object) -> None:
@@ -356,7 +356,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
         o.meta.before = None
         o.meta.state.now_ms += STEWARD_LEASE_MS
         repair.workers(await acquire_lease(o, "s"))
-        await o.disks.clients[0].report_corrupt(chunk_id, deadline=trio.current_time() + 30)
+        await o.disks.clients[0].report_corrupt_replica(chunk_id, deadline=trio.current_time() + 30)
         await until(lambda: any(node.status and node.status.missing for node in o.disks.nodes.status()))
         assert await repair.repair_reported() == 1
 
@@ -369,7 +369,7 @@ async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_repaired(
 
         async def step() -> str:
             await o.disks.nodes.space.read(since=trio.current_time())
-            await count._repair_if_due(epoch, tried)
+            await count._repair_all_chunks_if_due(epoch, tried)
             return (await o.disks.nodes.space.read(since=trio.current_time())).repair.step
 
         monkeypatch.setattr(reconciler, "RETRY_PAUSE_S", 3600.0)
@@ -414,7 +414,7 @@ async def test_the_holder_of_the_lease_repairs_alone_with_members_of_level_3(tmp
             return await read(ListChunks(query.cursor, 1) if isinstance(query, ListChunks) else query, **options)
 
         async def refuse(command):
-            if isinstance(command, ReportRepair) and required_level(command) > 3:
+            if isinstance(command, ReportRepair) and required_feature_level(command) > 3:
                 raise Refused("LevelTooLow", "the cluster is at level 3")
 
         monkeypatch.setattr(o.meta, "read", read_as_released)

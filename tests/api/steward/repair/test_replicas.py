@@ -38,7 +38,7 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
         await until(lambda: o.disks.nodes.status()[0].silent)
         repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         found = await repair.scan_replicas(s.epoch)
-        assert (found.under_replicated, found.lost, found.remaining_work) == (0, 0, 0)
+        assert (found.under_replicated, found.lost, found.remaining_repair_work) == (0, 0, 0)
         for chunk_id in rows(o):
             o.disks.chunk_file(1, bytes.fromhex(chunk_id)).unlink(missing_ok=True)
         await repair.repair_all(s.epoch)

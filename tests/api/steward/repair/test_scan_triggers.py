@@ -48,7 +48,7 @@ def test_changes_of_a_daemon(states: list[NodeState], if_whole: bool, if_short: 
 
 def test_chunks_that_stay_short_are_counted_once() -> None:
     triggers = after_count()
-    triggers.record_unrepaired(1, known_under_replicated=True)
+    triggers.record_unrepaired_chunks(1, known_under_replicated=True)
     assert [triggers.is_due(40, known_under_replicated=known) for known in (False, True)] == [True, False]
 
 
@@ -60,7 +60,7 @@ def test_an_interrupted_count_is_repeated() -> None:
 
 def test_a_count_follows_when_the_first_chunks_stay_short() -> None:
     triggers = after_count()
-    triggers.record_unrepaired(1, known_under_replicated=False)
+    triggers.record_unrepaired_chunks(1, known_under_replicated=False)
     assert triggers.is_due(40, known_under_replicated=True)
 
 

@@ -34,5 +34,5 @@ async def test_a_scan_pauses_for_busy_disks_but_not_after_a_hang(lookups_s, paus
     left, replicas = iter(lookups_s), SimpleNamespace(locate=locate, plan=lambda *_: [])
     scanner = Scanner(None, replicas, RepairScan("counting"), DiskSet.of((), 0, math.inf), None, None, None)
     for _ in lookups_s:
-        await scanner._locate_and_plan(SimpleNamespace(chunks=()), SliceScan(None, 0))
+        await scanner._locate_chunks_and_plan_repair(SimpleNamespace(chunks=()), SliceScan(None, 0))
     assert trio.current_time() == sum(lookups_s) + paused_s

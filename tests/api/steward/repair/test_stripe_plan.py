@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from api.core.data.coding.placement import home_disks
+from api.core.data.coding.placement import preferred_disks_for_stripe
 from api.steward.repair.replica_plan import DiskSet
-from api.steward.repair.stripe_plan import plan_stripe
+from api.steward.repair.stripe_plan import plan_stripe_repair
 from cluster.placement import Placement
 from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import Disk, ErasureCoded
@@ -46,7 +46,7 @@ def plan(layout, disks, number=0, holders=None, full="", nearly_full=""):
     stripe = ListedChunk(SCHEME, sha256(number.to_bytes(4)).digest(), 1, (), fragments)
     used = DiskSet.of(disks, 1000, 1)
     able = {disk.disk_id for disk in disks if disk.node not in full} - used.absent
-    return plan_stripe(stripe, layout, used, able, {name.encode() for name in nearly_full.split()})
+    return plan_stripe_repair(stripe, layout, used, able, {name.encode() for name in nearly_full.split()})
 
 
 def settle(layout, disks, number=0, **options):
@@ -134,5 +134,7 @@ def test_every_readable_stripe_ends_with_one_fragment_on_each_disk_of_its_home(l
     if chunk_redundancy(SCHEME, layout).state != "lost":
         disks = disks_of(EIGHT, draining=draining)
         after, _ = settle(layout, disks, number)
-        home = home_disks(sha256(number.to_bytes(4)).digest(), SCHEME, Placement(writable_disks(disks, 0)))
+        home = preferred_disks_for_stripe(
+            sha256(number.to_bytes(4)).digest(), SCHEME, Placement(writable_disks(disks, 0))
+        )
         assert sorted(disk for some in after for disk in some) == sorted(home)

@@ -28,7 +28,7 @@ async def start_daemons(c, *numbers):
 async def sweep(c):
     await c.steward.rounds(3)
     for node in c.o.disks.clients:
-        await OrphanSweep(c.o.meta, c.o.disks.nodes, c.o.disks.config.timings).sweep(node)
+        await OrphanSweep(c.o.meta, c.o.disks.nodes, c.o.disks.config.timings).delete_orphans_on_disk(node)
 
 
 @pytest.mark.exhaustive
@@ -79,7 +79,9 @@ async def test_fragments_in_quarantine_are_made_again_from_all_valid_blocks(tmp_
             c.flip(stripe, index, index // 2 * BLOCK_BYTES)
             node = c.o.disks.nodes.node(stripe.fragments[index].holders[0])
             assert (
-                await node.report_corrupt(stripe.fragments[index].chunk_id, deadline=trio.current_time() + TIMEOUT_S)
+                await node.report_corrupt_replica(
+                    stripe.fragments[index].chunk_id, deadline=trio.current_time() + TIMEOUT_S
+                )
                 == "bad"
             )
         await until(lambda: sum(state.status.bad_count for state in c.o.disks.nodes.status()) == len(corrupt))

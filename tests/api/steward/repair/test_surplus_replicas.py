@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from api.runtime.workers.worker import run_workers
-from api.steward.down_disks import DownDisks
+from api.steward.down_disks import DownDiskRecorder
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.replicas import ReplicaManager
@@ -72,7 +72,9 @@ async def test_a_surplus_replica_stays_while_the_others_are_corrupt(tmp_path: Pa
 async def is_good(o: LocalOperations, order: list[int], chunk_id: bytes) -> bool:
     """Whether one of the first replicas is good."""
     deadline = trio.current_time() + 30
-    return "good" in [await o.disks.clients[number].report_corrupt(chunk_id, deadline=deadline) for number in order[:3]]
+    return "good" in [
+        await o.disks.clients[number].report_corrupt_replica(chunk_id, deadline=deadline) for number in order[:3]
+    ]
 
 
 async def test_a_surplus_replica_stays_if_another_one_vanishes_during_the_work(
@@ -95,7 +97,7 @@ async def test_a_draining_disk_that_has_lost_its_replica_is_dropped(tmp_path: Pa
     async with crowded(tmp_path) as (o, s, chunk_id, order, _):
         client = o.disks.clients[order[0]]
         o.disks.flip(order[0], chunk_id, 100)
-        assert await client.report_corrupt(chunk_id, deadline=trio.current_time() + 30) == "bad"
+        assert await client.report_corrupt_replica(chunk_id, deadline=trio.current_time() + 30) == "bad"
         await o.meta.commit(ChangeDisk(client.disk_id, state="draining"), deadline=trio.current_time() + 30)
         assert await repair(o).repair_all(s.epoch)
         assert holders(o, chunk_id) == {*order[1:]}
@@ -125,8 +127,8 @@ async def test_a_disk_without_a_daemon_is_noted_as_down(tmp_path: Path, monkeypa
         nobodys = Disk(b"nobody has it...", "gone", "z", 1)
         await o.meta.commit(RegisterDisk(nobodys), deadline=trio.current_time() + 30)
         await o.disks.nodes.space.read(since=trio.current_time())
-        down = DownDisks(o.meta, o.disks.nodes, o.disks.config.timings)
-        await down.record_state_changes(s.epoch)
+        down = DownDiskRecorder(o.meta, o.disks.nodes, o.disks.config.timings)
+        await down.record_disk_state_changes(s.epoch)
         assert [command.disk_id for command in o.meta.commits if isinstance(command, RecordDiskDown)] == [
             nobodys.disk_id
         ]

@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 import trio
 
-from api.core.events.targets import seal_credentials
+from api.core.events.targets import encrypt_target_credentials
 from api.protocols.s3.protocol import xml
 from metaraft.protocol.commands.targets import SetTarget
 from metaraft.protocol.queries.targets import GetTarget
@@ -124,7 +124,7 @@ class ReplicatingCluster:
         await self.ok("POST", f"/data/{key}?{query}", completion(*etags).encode())
 
     async def add_target(self, other, name="far", *, key=(ACCESS, SECRET), bucket="data", **fields):
-        sealed = seal_credentials(self.cluster.apps.sealer, name, key[1])
+        sealed = encrypt_target_credentials(self.cluster.apps.sealer, name, key[1])
         target = Target(name, "s3", other.url, key[0], sealed, bucket=bucket, **fields)
         await self.cluster.commit(SetTarget(target))
 

@@ -24,7 +24,7 @@ NEW_VERSIONS = rule(existing="Disabled")
 async def while_sending(near, far):
     """Run the block while the first version of `k` is on its way. The steward does not poll the links from before the
     block until the sender has left that key."""
-    read_links, send_key = worker.read_links, LinkSender._send_key
+    read_links, send_key = worker.read_replication_progress, LinkSender._send_key
     arrived, stopped_polling, released, left_key = (trio.Event() for _ in range(4))
 
     async def hold_write(line):
@@ -48,7 +48,7 @@ async def while_sending(near, far):
 
     far.wire.drops = hold_write
     with (
-        patch.object(worker, "read_links", read_links_later),
+        patch.object(worker, "read_replication_progress", read_links_later),
         patch.object(LinkSender, "_send_key", send_key_and_note),
     ):
         await near.ok("PUT", "/data?replication", document(NEW_VERSIONS))

@@ -265,8 +265,8 @@ async def test_the_upgrade_to_level_4_finds_a_replica_that_an_earlier_release_ha
         await near.add_target(store)
         await near.put("secret", b"text", x_amz_server_side_encryption="aws:kms")
         with monkeypatch.context() as earlier:
-            earlier.setattr("api.steward.replication.writer.target_preserves", trusts)
-            earlier.setattr("api.steward.replication.transfer.find_differences", finds_nothing)
+            earlier.setattr("api.steward.replication.writer.target_preserves_property", trusts)
+            earlier.setattr("api.steward.replication.transfer.find_replica_differences", finds_nothing)
             await near.replicate()
             await near.caught_up()
         assert "level 4" in (await target(near, "set", "far", "--allow-loss", "tags", code=1)).stderr

@@ -15,7 +15,7 @@ def attempts_of_an_hour(*, has_uploaded, hastens=False, failed=False):
     )
     for now in range(3600):
         if hastens:
-            found.retry_early(now)
+            found.retry_all_keys_early(now)
         if found.is_due(waiting, now, with_others=now >= found.others_at):
             found.record_failure(waiting, now, uploads=int(has_uploaded))
             yield now

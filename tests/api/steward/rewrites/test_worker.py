@@ -52,9 +52,9 @@ class Bucket:
         """Change the bucket, and queue its versions."""
         for command in commands:
             self.o.meta.state.do(command)
-        self.o.do.buckets.invalidate_all()
+        self.o.do.buckets.clear_bucket_cache()
         conversion = BucketConversion(self.o.meta, self.o.disks.nodes, self.config.timings, lambda: None)
-        await conversion.convert(self.collector.epoch)
+        await conversion.convert_pending_buckets(self.collector.epoch)
 
     async def rewrite(self):
         """Work as a new steward until nothing more can be done at once."""
@@ -149,7 +149,7 @@ async def test_an_encrypted_bucket_changes_to_a_coding_and_back_without_a_key(tm
     large, parts = random_bytes(CHUNK_BYTES + 5), (random_bytes(MIB), random_bytes(2 * KIB))
     async with bucket(tmp_path) as (b, o):
         await b.change(ENCRYPT[0])
-        o.do.buckets.invalidate_all()
+        o.do.buckets.clear_bucket_cache()
         await o.put("large", large)
         await o.upload("parts", *parts)
         b.content._keys = None
@@ -281,7 +281,7 @@ async def test_a_bucket_waits_for_its_key_and_for_its_disks(tmp_path):
         assert b.progress.obstacle == "with 1 disk down, the rewritten data would lack redundancy"
         assert not any(key[0] == Kind.PART for key, _ in o.meta.state.rows.items())
         await o.disks.start(0)
-        await until(lambda: len(o.disks.nodes.responding()) == 6)
+        await until(lambda: len(o.disks.nodes.responding_daemons()) == 6)
         await b.rewrite()
         assert (b.progress.left, b.progress.obstacle, await b.schemes("key")) == (0, "", [CODED])
 
@@ -316,7 +316,7 @@ async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, mo
         await o.put("fits", random_bytes(MIB))
         await o.put("too-large", random_bytes(2 * MIB))
         await b.change(*RECODE)
-        monkeypatch.setattr(free_space, "responding_capacity", lambda *_: Capacity(GIB, 4 * MIB, 1))
+        monkeypatch.setattr(free_space, "capacity_of_responding_disks", lambda *_: Capacity(GIB, 4 * MIB, 1))
         await b.rewrite()
         assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
         assert b.progress.failure.startswith("too-large: rewriting the object needs 3145728 bytes")

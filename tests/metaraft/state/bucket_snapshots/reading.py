@@ -10,8 +10,8 @@ from metaraft.protocol.commands.chunks import ConvertChunks
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
-from metaraft.rows.bucket_snapshots.timeline import revision_at
-from metaraft.rows.bucket_snapshots.versions import version_as_of
+from metaraft.rows.bucket_snapshots.timeline import revision_at_snapshot_or_time
+from metaraft.rows.bucket_snapshots.versions import version_as_of_revision
 from metaraft.rows.lookups import find_bucket
 from metaraft.rows.schema import Kind, bucket_key, object_key_of, prefix_range_end
 from tests.metaraft.versions import dereference
@@ -29,11 +29,11 @@ def stored(meta, kind):
 
 def state_at(meta, point):
     """The versions at a point by (key, revision), or the code of the refusal."""
-    revision = revision_at(meta.rows, find_bucket(meta.rows, "b"), point)
+    revision = revision_at_snapshot_or_time(meta.rows, find_bucket(meta.rows, "b"), point)
     if isinstance(revision, Failed):
         return revision.code
     return {
-        (object_key_of(key), one.revision): version_as_of(meta.rows, key, one, revision)
+        (object_key_of(key), one.revision): version_as_of_revision(meta.rows, key, one, revision)
         for key, one in stored(meta, Kind.VERSION) + stored(meta, Kind.PAST)
         if one.revision <= revision and (not one.ended or revision < one.ended)
     }

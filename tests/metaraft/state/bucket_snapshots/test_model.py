@@ -26,7 +26,7 @@ from metaraft.protocol.commands.transactions import RenameObject, Transact
 from metaraft.protocol.model import AssembledBody, Inline, Parts, Replicated, Usage, VersionSelector
 from metaraft.protocol.queries.bucket_snapshots import GetSnapshots
 from metaraft.protocol.results import Failed
-from metaraft.rows.bucket_snapshots.timeline import revision_at
+from metaraft.rows.bucket_snapshots.timeline import revision_at_snapshot_or_time
 from metaraft.rows.bucket_snapshots.versions import revision_from_row_key
 from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.lookups import find_bucket
@@ -118,7 +118,7 @@ class World:
     def refresh_key(self, point, copy):
         """A view must find the current version and the null version of each key."""
         bucket = find_bucket(self.meta.rows, "b")
-        view = BucketView(self.meta.rows, bucket, revision_at(self.meta.rows, bucket, point))
+        view = BucketView(self.meta.rows, bucket, revision_at_snapshot_or_time(self.meta.rows, bucket, point))
         for key in "xyz":
             versions = [one for name, one in sorted(copy.items()) if name[0] == key]
             nulls = [one for one in versions if one.null]

@@ -94,7 +94,7 @@ def test_a_change_of_access_raises_it_once_for_each_subject_and_a_refused_comman
     assert not isinstance(metadata.do(command), Failed)
     after = before + (2 if isinstance(command, AddUser) else 1)  # a user and a key
     assert revision(metadata) == after
-    assert len(access_changes(metadata.rows).subjects_changed_after(before)) == after - before
+    assert len(access_changes(metadata.rows).subjects_changed_after_revision(before)) == after - before
     metadata.do(RemoveUser("nobody"))
     metadata.restart()
     assert revision(metadata) == after

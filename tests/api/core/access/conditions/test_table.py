@@ -292,13 +292,13 @@ async def denies(scene: Scene, row: Row, action: str, ask: Ask, keys: Keys) -> b
 @pytest.mark.parametrize("step", [16, 1], ids=["some", "all"])
 @pytest.mark.slow
 async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: pytest.MonkeyPatch, step: int) -> None:
-    seen, deny = set(), Policy.find_deny
+    seen, deny = set(), Policy.find_deny_statement
 
     def noting(policy, action, arn, context, names=None):
         seen.update({*context} - {MINIO_ACTION_KEY})  # only translated policies of MinIO name it
         return deny(policy, action, arn, context, names)
 
-    monkeypatch.setattr(Policy, "find_deny", noting)
+    monkeypatch.setattr(Policy, "find_deny_statement", noting)
     cells = [(name, row, action, ask) for name, row in TABLE.items() for action, ask in row.asks()[::step]]
     async with running_scene() as scene:
         for name, row, action, ask in cells:

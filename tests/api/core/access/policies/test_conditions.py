@@ -13,7 +13,10 @@ ABSENT = None
 def holds(operator: str, key: str, values: list, found: object) -> bool:
     """Whether a request, whose value of the key is `found`, meets a condition."""
     context = {} if found is ABSENT else {key.lower(): found}
-    return conditional(operator, key, *values).find_allow("s3:GetObject", "arn:aws:s3:::photos/a", context) is not None
+    return (
+        conditional(operator, key, *values).find_allow_statement("s3:GetObject", "arn:aws:s3:::photos/a", context)
+        is not None
+    )
 
 
 @pytest.mark.parametrize(

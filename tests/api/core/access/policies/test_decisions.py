@@ -266,12 +266,12 @@ def test_bucket_owner_enforced_switches_acls_off() -> None:
     rules = bucket(acl=(Grant(ALL_USERS, "FULL_CONTROL"),), block=OPEN)
     stored = StoredObject("away", (Grant(ALL_USERS, "READ"), Grant("away", "FULL_CONTROL")))
     assert [reads(caller, rules, stored) for caller in (ANYBODY, AWAY_ROOT, HOME_ROOT)] == [False, False, True]
-    assert not rules.needs_object("s3:GetObject")
+    assert not rules.needs_object_owner_and_acl("s3:GetObject")
 
 
 def test_an_object_of_another_account_is_read_by_whom_that_account_allows() -> None:
     rules, stored = with_acls(shared=share()), StoredObject("away", (Grant("away", "FULL_CONTROL"),))
-    assert rules.needs_object("s3:GetObject")
+    assert rules.needs_object_owner_and_acl("s3:GetObject")
     assert [reads(caller, rules, stored) for caller in (AWAY_ROOT, HOME_ROOT, ANYBODY, OPERATOR)] == [
         True,
         False,
@@ -376,7 +376,9 @@ def test_a_limit_never_allows_more(
     allowed = decide(build(identity), "s3:GetObject", OBJECT, context, rules).allowed
     for limits in ({"boundary": limit}, {"session_policies": (limit,)}, {"key_policy": limit}):
         assert allowed or not decide(build(identity, **limits), "s3:GetObject", OBJECT, context, rules).allowed
-    within = limit.find_allow("s3:GetObject", OBJECT, context) and not limit.find_deny("s3:GetObject", OBJECT, context)
+    within = limit.find_allow_statement("s3:GetObject", OBJECT, context) and not limit.find_deny_statement(
+        "s3:GetObject", OBJECT, context
+    )
     limited = decide(build(identity, key_policy=limit), "s3:GetObject", OBJECT, context, rules).allowed
     assert limited is (allowed and bool(within))
 

@@ -159,7 +159,7 @@ def test_what_only_iam_stores_is_refused_for_a_bucket_and_at_level_2(change: dic
 
 @pytest.mark.parametrize("resource", ["arn:*:s3:::photos/*", "arn:aws:s3"])
 def test_an_arn_may_leave_the_partition_or_its_end_open(resource: str) -> None:
-    assert policy(ALLOW | {"Effect": "Deny", "Resource": resource}).find_deny(
+    assert policy(ALLOW | {"Effect": "Deny", "Resource": resource}).find_deny_statement(
         "s3:GetObject", "arn:aws:s3:::photos/a", {}
     )
 
@@ -236,9 +236,9 @@ def test_the_first_version_has_no_variables() -> None:
     statement = {"Action": "s3:GetObject", "Resource": "arn:aws:s3:::photos/${aws:username}"}
     bob = {"aws:username": "bob"}
     new, old = policy(statement), policy(statement, version="2008-10-17")
-    assert new.find_allow("s3:GetObject", "arn:aws:s3:::photos/bob", bob)
-    assert not old.find_allow("s3:GetObject", "arn:aws:s3:::photos/bob", bob)
-    assert old.find_allow("s3:GetObject", "arn:aws:s3:::photos/${aws:username}", bob)
+    assert new.find_allow_statement("s3:GetObject", "arn:aws:s3:::photos/bob", bob)
+    assert not old.find_allow_statement("s3:GetObject", "arn:aws:s3:::photos/bob", bob)
+    assert old.find_allow_statement("s3:GetObject", "arn:aws:s3:::photos/${aws:username}", bob)
 
 
 def test_a_policy_lists_the_condition_keys_that_it_depends_on() -> None:

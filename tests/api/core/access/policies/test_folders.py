@@ -6,7 +6,7 @@ import pytest
 
 from api.core.access.policies.decision import AttachedPolicy, Bucket, Caller
 from api.core.access.policies.document import parse
-from api.core.access.policies.folders import decide_for_prefix
+from api.core.access.policies.folders import decide_access_to_key_prefix
 
 ARN = "arn:aws:s3:::photos/"
 TAGGED = {"StringEquals": {"s3:ExistingObjectTag/keep": "yes"}}
@@ -24,7 +24,9 @@ def allowed(*statements, of_bucket=None):
     attached = AttachedPolicy("policy", policy("identity", *statements))
     ann = Caller("user", "id", "1" * 12, "arn:ann", identity_policies=(attached,), facts={"aws:username": "ann"})
     bucket = Bucket("id", "1" * 12, of_bucket and policy("bucket", of_bucket))
-    return decide_for_prefix(ann, "s3:DeleteObject", f"{ARN}ann/a/", {"aws:securetransport": "true"}, bucket).allowed
+    return decide_access_to_key_prefix(
+        ann, "s3:DeleteObject", f"{ARN}ann/a/", {"aws:securetransport": "true"}, bucket
+    ).allowed
 
 
 ALL = statement("Allow", "*")

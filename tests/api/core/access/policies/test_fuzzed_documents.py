@@ -85,8 +85,8 @@ def check(seeds):
             else:
                 valid += 1
                 context = {"aws:username": "amy", "s3:prefix": "", "aws:sourceip": "10.0.0.1"}
-                found.find_allow("s3:GetObject", "arn:aws:s3:::photos/a", context)
-                found.find_deny("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                found.find_allow_statement("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                found.find_deny_statement("s3:GetObject", "arn:aws:s3:::photos/a", context)
                 assert kind != "bucket" or is_public(found) in (True, False)
     return valid
 

@@ -7,10 +7,14 @@ import pytest
 from api.core.access.policies.condition_keys import MINIO_ACTION_KEY, MINIO_KMS_NAME_KEY
 from api.core.access.policies.decision import AttachedPolicy, Bucket, Caller, decide
 from api.core.access.policies.document import parse
-from api.core.access.policies.minio import strip_dialect, validate_minio_policy
+from api.core.access.policies.minio import strip_dialect_element, validate_minio_policy
 from api.core.access.policies.minio_actions import MINIO_ONLY_ACTIONS
-from api.core.access.policies.minio_buckets import policy_for_s3
-from api.core.access.policies.minio_imports import describe_differences, drop_ignored_actions, import_bucket_policy
+from api.core.access.policies.minio_buckets import adapt_minio_policy_to_s3
+from api.core.access.policies.minio_imports import (
+    describe_differences_from_minio,
+    drop_actions_ignored_by_minio,
+    import_bucket_policy,
+)
 from cluster.errors import Refused
 
 ARN = "arn:aws:s3:::"
@@ -82,7 +86,7 @@ def allowed(caller, bucket=None):
 )
 def test_a_statement_allows_and_denies_the_same_as_in_minio(statement, covered):
     stored = validate_minio_policy(text(statement))
-    assert json.loads(strip_dialect(stored))["Statement"] == [statement]
+    assert json.loads(strip_dialect_element(stored))["Statement"] == [statement]
     assert allowed(user(stored)) == allowed(user(parse(stored, "identity").translation)) == {*covered.split()}
     denying = user(validate_minio_policy(text(rule("*"))), validate_minio_policy(text(statement | {"Effect": "Deny"})))
     assert REQUESTS.keys() - allowed(denying) == {*covered.split()}
@@ -175,8 +179,8 @@ def bucket_with(document):
 
 def test_a_bucket_policy_of_minio_reads_back_as_given():
     given = text(rule("s3:GetObject", "x-*/*", Principal="*"), rule("s3:HeadBucket", Principal="*"))
-    stored = policy_for_s3(given, "x-logs")
-    assert json.loads(strip_dialect(stored.decode())) == json.loads(given)
+    stored = adapt_minio_policy_to_s3(given, "x-logs")
+    assert json.loads(strip_dialect_element(stored.decode())) == json.loads(given)
     assert allowed(Caller(), bucket_with(stored)) == {"get"}
 
 
@@ -215,6 +219,6 @@ def test_a_public_folder_stays_as_mc_wrote_it_and_the_difference_is_named():
 
 def test_an_import_removes_an_action_on_versions_that_minio_ignores():
     alone, both = (json.loads(text(rule(one))) for one in ("s3:DeleteObjectVersion", "s3:DeleteObject*"))
-    assert "s3:DeleteObjectVersion" not in json.dumps(drop_ignored_actions(alone))
-    assert [*describe_differences(alone)] == ["s3:DeleteObjectVersion is left out, because MinIO ignores it"]
-    assert (drop_ignored_actions(both), [*describe_differences(both)]) == (both, [])
+    assert "s3:DeleteObjectVersion" not in json.dumps(drop_actions_ignored_by_minio(alone))
+    assert [*describe_differences_from_minio(alone)] == ["s3:DeleteObjectVersion is left out, because MinIO ignores it"]
+    assert (drop_actions_ignored_by_minio(both), [*describe_differences_from_minio(both)]) == (both, [])

@@ -2,7 +2,13 @@
 
 import pytest
 
-from api.core.access.policies.acl import CANNED_ACLS, accepts_acl, canned_acl, owner_of_new_object, public_grants
+from api.core.access.policies.acl import (
+    CANNED_ACLS,
+    canned_acl,
+    owner_of_new_object,
+    ownership_allows_acl,
+    public_grants,
+)
 from api.core.access.policies.public_access import blocks_acl, blocks_policy, effective_acl, is_public
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, LOG_DELIVERY, Grant, PublicAccessBlock
 from tests.api.core.access.policies.documents import policy
@@ -44,12 +50,14 @@ def test_the_ownership_setting_decides_who_owns_a_new_object() -> None:
 
 def test_bucket_owner_enforced_accepts_only_full_control_of_the_owner() -> None:
     accepted = {
-        name for name in CANNED_ACLS if accepts_acl("BucketOwnerEnforced", "home", canned_acl(name, "home", "home"))
+        name
+        for name in CANNED_ACLS
+        if ownership_allows_acl("BucketOwnerEnforced", "home", canned_acl(name, "home", "home"))
     }
     assert accepted == {"private", "aws-exec-read", "bucket-owner-read", "bucket-owner-full-control"}
-    assert accepts_acl("BucketOwnerEnforced", "home", ())
-    assert not accepts_acl("BucketOwnerEnforced", "home", (FULL,))
-    assert accepts_acl("ObjectWriter", "home", canned_acl("public-read", "home"))
+    assert ownership_allows_acl("BucketOwnerEnforced", "home", ())
+    assert not ownership_allows_acl("BucketOwnerEnforced", "home", (FULL,))
+    assert ownership_allows_acl("ObjectWriter", "home", canned_acl("public-read", "home"))
 
 
 @pytest.mark.parametrize(

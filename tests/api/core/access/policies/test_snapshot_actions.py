@@ -61,7 +61,7 @@ def test_the_right_past_extends_other_permissions_and_is_no_part_of_all():
     permissions = merge_grants(Grant(("photos/2026/", "logs"), ("read", "past")))
     policy = parse(build_permissions_policy(permissions), "identity")
     assert parse_permissions_policy(policy.text) == permissions
-    assert all(policy.find_allow(READ, f"arn:aws:s3:::{name}", {}) for name in ("photos", "logs"))
+    assert all(policy.find_allow_statement(READ, f"arn:aws:s3:::{name}", {}) for name in ("photos", "logs"))
     assert not parse(
         build_permissions_policy(merge_grants(Grant(("photos",), ("all",)))), "identity"
     ).statements_allowing(READ)

@@ -9,7 +9,7 @@ import pytest
 from blake3 import blake3
 
 from api.core.data.coding import reed_solomon
-from api.core.data.coding.fragments import StripeLayout, encode, is_data_fragment
+from api.core.data.coding.fragments import StripeLayout, encode, matches_data_fragment_id
 from chunkd.protocol.chunk_format import compute_id_and_hashes
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
@@ -69,8 +69,8 @@ def test_fragments_have_the_specified_bytes_and_are_chunks(scheme, size):
     hashes = compute_id_and_hashes(chunk)[1]
     for index, fragment in enumerate(fragments[: scheme.k]):
         rest = fragment.tail[: shape.payload_bytes(index) % BLOCK_BYTES]
-        assert is_data_fragment(shape, hashes, index, rest, fragment.fragment_id)
-        assert not is_data_fragment(shape, hashes, index, rest, fragments[index - 1].fragment_id)
+        assert matches_data_fragment_id(shape, hashes, index, rest, fragment.fragment_id)
+        assert not matches_data_fragment_id(shape, hashes, index, rest, fragments[index - 1].fragment_id)
 
 
 def test_the_ids_of_a_known_stripe_never_change():
@@ -93,16 +93,18 @@ def test_the_fixed_vectors_follow_the_specification():
 
 def test_a_library_that_computes_other_bytes_is_not_used(monkeypatch):
     monkeypatch.setitem(reed_solomon.TEST_VECTORS, (2, 1), (b"ab", "00"))
-    reed_solomon._check_library.cache_clear()
+    reed_solomon._check_isal_with_test_vectors.cache_clear()
     with pytest.raises(Unavailable, match="wrong fragments"):
         encoded(ErasureCoded(4, 2), b"data")
 
 
 def test_the_check_of_the_library_reaches_its_vector_instructions(monkeypatch):
     """ISA-L has other code for buffers that are shorter than a register."""
-    multiply = reed_solomon._multiply
-    monkeypatch.setattr(reed_solomon, "_multiply", lambda *given: len(given[1][0]) < 64 and multiply(*given))
-    reed_solomon._check_library.cache_clear()
+    multiply = reed_solomon._multiply_fragments_by_matrix
+    monkeypatch.setattr(
+        reed_solomon, "_multiply_fragments_by_matrix", lambda *given: len(given[1][0]) < 64 and multiply(*given)
+    )
+    reed_solomon._check_isal_with_test_vectors.cache_clear()
     with pytest.raises(Unavailable, match="wrong fragments"):
         encoded(ErasureCoded(4, 2), b"data")
 

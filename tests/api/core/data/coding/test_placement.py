@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from api.core.data.coding.placement import (
-    automatic_coding,
-    home_disks,
+    choose_automatic_erasure_coding,
     plan_fragment_puts,
-    supported_codings,
+    preferred_disks_for_stripe,
+    supported_erasure_codings,
     unsupported_coding_reason,
 )
 from cluster.placement import Placement
@@ -27,8 +27,8 @@ def test_every_carried_scheme_is_durable_at_home_and_can_be_written_without_any_
     for _ in range(40):
         disks = layout(draw.choices("abcde"[: draw.randint(1, 5)], k=draw.randint(3, 16)))
         zones = Zones.from_disks(disks)
-        for scheme in supported_codings(disks):
-            at_home = home_disks(draw.randbytes(32), scheme, Placement(disks))
+        for scheme in supported_erasure_codings(disks):
+            at_home = preferred_disks_for_stripe(draw.randbytes(32), scheme, Placement(disks))
             assert plan_fragment_puts(zones, scheme, [[disk_id] for disk_id in at_home], []) == []
             down = zones.failure_domain(draw.choice(at_home))
             up = [disk.disk_id for disk in disks if zones.failure_domain(disk.disk_id) != down]
@@ -59,8 +59,8 @@ def test_a_seventh_disk_takes_at_most_one_fragment_of_a_stripe():
     ids = [draw.randbytes(32) for _ in range(300)]
     moved = Counter(
         len(
-            {*home_disks(one, ErasureCoded(4, 2), Placement(after))}
-            - {*home_disks(one, ErasureCoded(4, 2), Placement(before))}
+            {*preferred_disks_for_stripe(one, ErasureCoded(4, 2), Placement(after))}
+            - {*preferred_disks_for_stripe(one, ErasureCoded(4, 2), Placement(before))}
         )
         for one in ids
     )
@@ -82,7 +82,7 @@ def test_a_seventh_disk_takes_at_most_one_fragment_of_a_stripe():
     ],
 )
 def test_auto_chooses_by_the_layout(zones, scheme):
-    assert automatic_coding(layout(zones)) == scheme
+    assert choose_automatic_erasure_coding(layout(zones)) == scheme
 
 
 @pytest.mark.parametrize(

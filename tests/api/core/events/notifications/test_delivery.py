@@ -12,7 +12,7 @@ import trio
 from aws_lambda_powertools.utilities.data_classes import S3Event
 
 from api.cli.users.cluster_key import reencrypt_secrets
-from api.protocols.s3.formats.originals import QUIET, original_header
+from api.protocols.s3.formats.originals import QUIET, original_attributes_header
 from cluster.identity import write_cluster_keys
 from cluster.limits import Limits
 from cluster.sealing import ClusterKeys
@@ -239,7 +239,12 @@ async def test_a_quiet_request_sends_nothing_and_an_event_has_the_given_id():
         await site.s3("PUT", "/default?versioning", VERSIONING)
         await site.s3("PUT", "/default?notification", configuration(rule(events=ALL)))
         s3, quiet = Client(site.cluster, ACCESS, SECRET), {QUIET: "true"}
-        await s3("PUT", "/default/k", b"", quiet | original_header(OriginalAttributes(given := "of-another-store", 1)))
+        await s3(
+            "PUT",
+            "/default/k",
+            b"",
+            quiet | original_attributes_header(OriginalAttributes(given := "of-another-store", 1)),
+        )
         assert (await s3("PUT", "/default/k?tagging", TAGS.encode(), quiet)).status == 200
         assert (await s3("DELETE", "/default/k", b"", quiet)).status == 204
         await s3("DELETE", f"/default/k?versionId={given}")

@@ -40,11 +40,13 @@ def deliver(monkeypatch):
         with trio.move_on_after(until_s):
             async with webhook.connect(destination) as sender, trio.open_nursery() as nursery:
                 while window.cursor < events:
-                    while change := window.take_next(trio.current_time()):
+                    while change := window.take_next_change(trio.current_time()):
                         nursery.start_soon(attempt, change)
                     with trio.move_on_at(window.next_attempt_at):
                         await ended.park()
-        return SimpleNamespace(calls=calls, errors=errors, delivered=window.cursor + window.finished_ahead)
+        return SimpleNamespace(
+            calls=calls, errors=errors, delivered=window.cursor + window.finished_changes_after_cursor
+        )
 
     return run
 

@@ -14,7 +14,7 @@ from api.migration.minio.drives import files
 from api.migration.minio.drives.client import DriveClient
 from api.migration.minio.drives.encryption import decrypt
 from api.migration.minio.drives.shards import reconstruct_shard
-from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
+from api.migration.minio.drives.survey import compute_minio_data_fingerprint, scan_minio_drives
 from api.migration.minio.drives.system_files import parse_config_as_variables
 from api.migration.minio.drives.users import plan_users
 from api.migration.minio.drives.volume import Volume
@@ -280,13 +280,13 @@ def test_only_a_change_by_a_client_changes_the_fingerprint(four, tmp_path):
     drives = copied(four, tmp_path, "plain/a/xl.meta", "secret/kms/*", f"{user}/*/*")
     seen = [scan_minio_drives(Volume(drives, VARIABLES)).fingerprint]
     edit(drives, MetaSys={"x-minio-internal-healing": b"true"})
-    assert [compute_fingerprint(Volume(drives[:1:-1], {}))] == seen
+    assert [compute_minio_data_fingerprint(Volume(drives[:1:-1], {}))] == seen
     edit(drives, MetaUsr={"x-amz-object-lock-legal-hold": "ON"})
     for gone in (user, "secret/kms", "secret"):
-        seen.append(compute_fingerprint(Volume(drives, {})))
+        seen.append(compute_minio_data_fingerprint(Volume(drives, {})))
         for drive in drives:
             shutil.rmtree(drive / gone)
-    assert len({*seen, compute_fingerprint(Volume(drives, {}))}) == 5
+    assert len({*seen, compute_minio_data_fingerprint(Volume(drives, {}))}) == 5
 
 
 @pytest.mark.parametrize(

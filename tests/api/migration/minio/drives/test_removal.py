@@ -6,11 +6,11 @@ import pytest
 from api.migration.minio.drives.removal import (
     MoveJournal,
     lock_minio_out_of_drives,
-    remove_batch,
+    remove_moved_batch_files,
     replay_removal_journals,
     restore_minio_access_to_drives,
 )
-from api.migration.minio.drives.survey import compute_fingerprint, scan_minio_drives
+from api.migration.minio.drives.survey import compute_minio_data_fingerprint, scan_minio_drives
 from api.migration.minio.drives.volume import Volume
 from cluster.local.takeover import JOURNAL_FILE
 from tests.minio_volumes.plain_files import write_plain_files
@@ -41,7 +41,7 @@ def journal_for(drives, name, versions):
 def test_each_key_goes_alone_and_nothing_is_left(drives):
     left = names(drives)
     for number, name in enumerate(sorted(left), 1):
-        remove_batch(drives, journal_for(drives, name, number))
+        remove_moved_batch_files(drives, journal_for(drives, name, number))
         left.remove(name)
         assert names(drives) == left
     assert not [one for drive in drives for one in (drive / "plain").iterdir()]
@@ -65,15 +65,21 @@ def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
     (drives[0] / JOURNAL_FILE).write_bytes(msgspec.json.encode(journal))
     assert (replay_removal_journals(drives), names(drives)) == (journal, before)
     lock_minio_out_of_drives(drives)
-    remove_batch(drives, journal)
+    remove_moved_batch_files(drives, journal)
     assert replay_removal_journals(drives) == MoveJournal(versions=1)
 
 
 def test_closed_drives_can_be_read_and_opened_again(drives):
-    before, format_file = compute_fingerprint(Volume(drives, VARIABLES)), drives[0] / ".minio.sys/format.json"
+    before, format_file = (
+        compute_minio_data_fingerprint(Volume(drives, VARIABLES)),
+        drives[0] / ".minio.sys/format.json",
+    )
     content = format_file.read_bytes()
     lock_minio_out_of_drives(drives[:1])
     lock_minio_out_of_drives(drives)
-    assert (format_file.read_bytes() != content, compute_fingerprint(Volume(drives, VARIABLES))) == (True, before)
+    assert (format_file.read_bytes() != content, compute_minio_data_fingerprint(Volume(drives, VARIABLES))) == (
+        True,
+        before,
+    )
     restore_minio_access_to_drives(drives)
     assert format_file.read_bytes() == content

@@ -10,7 +10,7 @@ from api.cli.main import main
 from api.host import first_start
 from api.host import run as up
 from api.migration.minio import run_server as command
-from api.migration.minio.server.folders import expand_folder_arguments, find_unmanaged_subfolders
+from api.migration.minio.server.folders import expand_folder_arguments, find_subfolders_not_made_by_cluster
 from api.operator.minio.config.stored import write_stored_variables
 from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
@@ -32,7 +32,7 @@ def started(monkeypatch, tmp_path):
     monkeypatch.setattr(create, "_prepare_node_folders", lambda *_, **__: None)
     monkeypatch.setattr(create, "preload_modules_for_fork", lambda: False)
     monkeypatch.setattr(command, "_exit_at_sigterm", lambda: None)
-    monkeypatch.setattr(up, "_run_with_restarts", lambda spec, *_: options.update(asdict(spec)))
+    monkeypatch.setattr(up, "_run_nodes_with_restarts", lambda spec, *_: options.update(asdict(spec)))
     return options
 
 
@@ -240,7 +240,7 @@ def test_only_empty_folders_of_the_user_become_buckets():
     for name in ("photos", "Bad_Name", "full/of", ".cache", "lost+found"):
         Path("d", name).mkdir(parents=True)
     run()
-    found = find_unmanaged_subfolders(config(), expand_folder_arguments(["d"]))
+    found = find_subfolders_not_made_by_cluster(config(), expand_folder_arguments(["d"]))
     assert [[one.name for one in folders] for folders in found] == [["photos"], ["Bad_Name", "full"]]
 
 
@@ -278,7 +278,9 @@ def test_a_console_that_other_machines_reach_gets_the_certificate_too(started, m
 
 def test_a_public_url_is_refused_before_the_cluster_opens_to_hosts(monkeypatch):
     monkeypatch.setattr("api.host.joining.opening.listens_on_all_addresses", lambda _port: True)
-    monkeypatch.setattr("api.cli.hosts.invite.open_to_hosts", lambda *_: pytest.fail("the cluster was opened"))
+    monkeypatch.setattr(
+        "api.cli.hosts.invite.open_cluster_to_other_hosts", lambda *_: pytest.fail("the cluster was opened")
+    )
     for name in ("public.crt", "private.key"):
         Path(name).touch()
     run("server d --certs-dir .")

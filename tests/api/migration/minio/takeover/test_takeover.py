@@ -56,7 +56,7 @@ def volume(monkeypatch, tmp_path):
     monkeypatch.setattr(command, "run_host", lambda *_: None)
     monkeypatch.setattr(command, "_take_over_minio_data", lambda *arguments: steps.Takeover(*arguments).run())
     monkeypatch.setattr(steps, "serve_503_on_ports", lambda *_: nullcontext())
-    monkeypatch.setattr(steps.Takeover, "_copy_on_private_ports", copy)
+    monkeypatch.setattr(steps.Takeover, "_copy_data_using_private_ports", copy)
     return made
 
 
@@ -76,9 +76,9 @@ def test_the_copy_is_repeated_unless_the_drives_are_full(monkeypatch, status, at
 
     errors = []
     monkeypatch.setattr(steps, "_RETRY_S", 0)
-    monkeypatch.setattr(steps.Takeover, "_copy_once", fail)
+    monkeypatch.setattr(steps.Takeover, "_attempt_data_copy", fail)
     with pytest.raises(Unavailable):
-        steps.Takeover(None, [], {}, None, None)._copy_with_retries(None, None)
+        steps.Takeover(None, [], {}, None, None)._copy_data_with_retries(None, None)
     assert len(errors) == attempts
 
 
@@ -114,6 +114,6 @@ def test_the_end_survives_damage_and_nothing_is_copied_again(volume):
 def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
     volume.meanwhile = lambda: volume.run_minio(deletes=deletes)
     assert reason in volume.start(1)
-    assert load(volume.inner / FILE_NAME).is_taking_over
+    assert load(volume.inner / FILE_NAME).is_minio_takeover_unfinished
     volume.meanwhile = lambda: None
     volume.start(code)

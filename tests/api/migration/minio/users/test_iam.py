@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.client.endpoint import ConnectionSettings
 from api.client.s3 import S3Client, call_iam
-from api.core.access.external import decode_user
+from api.core.access.external import decode_external_user
 from api.core.access.policies.minio import ADMINISTRATOR_POLICY_ARN
 from api.migration.minio.users.export import ExportedKey, IamExport, read_iam_export
 from api.migration.minio.users.plan import UserPlan
@@ -290,5 +290,5 @@ def test_dns_keep_their_policies_and_keys_of_an_issuer_keep_their_claims():
     )
     plan = UserPlan(export, "root", datetime.now(UTC))
     assert [one.policies for one in plan.stand_ins.values()] == [("readonly", "writeonly"), None, ()]
-    user = decode_user(plan.keys["app"].fields["external"])
+    user = decode_external_user(plan.keys["app"].fields["external"])
     assert (user.audience, user.name, user.policies) == ("files", "a@x", ("readonly",))

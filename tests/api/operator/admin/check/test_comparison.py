@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from api.core.data import layout
-from api.operator.admin.check.comparison import AffectedObject, Comparison, Report
-from api.operator.admin.check.lost import apply_deletion, plan_deletion
+from api.operator.admin.check.comparison import AffectedObject, MetadataDiskComparison, Report
+from api.operator.admin.check.lost import apply_deletion, plan_lost_object_deletion
 from api.operator.admin.check.orphans import OVERDUE_SWEEP_INTERVALS, Orphans, OrphanSearchProgress, find_old_orphans
 from api.operator.admin.check.replicas import ChunkFault, ReplicaCheck
 from api.operator.admin.check.text import describe_report
@@ -87,7 +87,7 @@ async def test_each_chunk_is_named_with_the_daemons_that_lack_it(o: LocalOperati
     files_of(o, missing)[1].unlink()
     o.disks.flip(2, bytes.fromhex(corrupt), 0)
     deadline = trio.current_time() + 10
-    assert await o.disks.clients[2].report_corrupt(bytes.fromhex(corrupt), deadline=deadline) == "bad"
+    assert await o.disks.clients[2].report_corrupt_replica(bytes.fromhex(corrupt), deadline=deadline) == "bad"
     lost = await lose(o, "lost")
     disk = o.disks.clients[0].disk_id
     await o.meta.commit(DropHolder(COPIES, bytes.fromhex(few), disk), deadline=deadline)
@@ -175,7 +175,7 @@ async def test_a_repair_and_its_report_take_one_scan(o: LocalOperations) -> None
     await stored(o, "k")
     file, admin = files_of(o, await chunk_of(o, "k"))[0], admin_of(o)
     file.unlink()
-    assert (await Comparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
+    assert (await MetadataDiskComparison(admin, WrongCounters()).run(repair=True)).report == Report(chunks=1, made=1)
     assert (admin.progress.counts, file.exists()) == ([0, 1, 1, 1, 1], True)  # one page of rows, and of each disk
 
 
@@ -267,7 +267,7 @@ async def test_a_repair_keeps_a_corrupt_replica_while_no_other_is_verified(tmp_p
         await add_holder(o, chunk.hex(), other)
         for corrupt in range(4):
             o.disks.flip(corrupt, chunk, (corrupt == number) * BLOCK_BYTES)
-        assert await other.report_corrupt(chunk, deadline=trio.current_time() + 10) == "bad"
+        assert await other.report_corrupt_replica(chunk, deadline=trio.current_time() + 10) == "bad"
         await compare(o, repair=True)  # the others count as good until they are read
         assert other.disk_id in rows(o)[chunk.hex()].holders
         assert await o.get("k") == data
@@ -285,7 +285,7 @@ async def test_wrong_counters_are_traced_to_objects(o: LocalOperations) -> None:
 
 
 async def accept(
-    o: LocalOperations, comparison: Comparison, locked: dict[str, str] | None = None
+    o: LocalOperations, comparison: MetadataDiskComparison, locked: dict[str, str] | None = None
 ) -> list[AffectedObject]:
     """Delete what the comparison has named as lost. `locked` gets the reason for each key that stays."""
     deleted: list[AffectedObject] = []
@@ -293,7 +293,7 @@ async def accept(
     def on_locked(one: AffectedObject, reason: str) -> None:
         locked[one.key] = reason
 
-    await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, on_locked)
+    await apply_deletion(admin_of(o), plan_lost_object_deletion(comparison), deleted.append, on_locked)
     return deleted
 
 
@@ -387,7 +387,9 @@ async def corrupt_each(o: LocalOperations, key: str, blocks: Sequence[int]) -> s
     chunk = await chunk_of(o, key)
     for number, block in enumerate(blocks):
         o.disks.flip(number, bytes.fromhex(chunk), block * BLOCK_BYTES)
-        verdict = await o.disks.clients[number].report_corrupt(bytes.fromhex(chunk), deadline=trio.current_time() + 10)
+        verdict = await o.disks.clients[number].report_corrupt_replica(
+            bytes.fromhex(chunk), deadline=trio.current_time() + 10
+        )
         assert verdict == "bad"
     return chunk
 
@@ -408,7 +410,7 @@ async def test_a_chunk_with_different_corrupt_blocks_is_not_lost_and_a_repair_re
     assert (report.made, report.has_no_differences) == (3, True)
     assert len(files_of(o, readable)) == 3
     for client in o.disks.clients:
-        assert await client.report_corrupt(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
+        assert await client.report_corrupt_replica(bytes.fromhex(readable), deadline=trio.current_time() + 10) == "good"
 
 
 async def test_a_chunk_that_becomes_readable_after_it_was_named_is_not_deleted(o: LocalOperations) -> None:

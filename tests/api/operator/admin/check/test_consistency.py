@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.operator.admin.check import consistency
-from api.operator.admin.check.consistency import Affected, Report, check_consistency
+from api.operator.admin.check.consistency import ObjectLackingReplicas, Report, check_consistency
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.model import Disk, Replicated
@@ -36,8 +36,8 @@ async def test_missing_and_thin_chunks_are_reported_with_their_objects_and_repai
     found = await check(o)
     assert (found.chunks, found.missing, found.thin) == (4, 1, 1)
     assert found.objects == [
-        Affected("bucket", "lost", "null", "", missing=1, thin=0),
-        Affected("bucket", "thin", "null", "", missing=0, thin=1),
+        ObjectLackingReplicas("bucket", "lost", "null", "", missing=1, thin=0),
+        ObjectLackingReplicas("bucket", "thin", "null", "", missing=0, thin=1),
     ]
     assert (found.objects_missing, found.objects_thin, found.is_intact) == (1, 1, False)
     assert (found.under_replicated, found.chunks_lacking_replicas, found.made) == (1, 3, 0)

@@ -12,7 +12,7 @@ from api.host.admin import check, check_meter
 from api.operator.admin.action import SILENT_OBSERVER
 from api.operator.admin.check import bookmarks
 from api.operator.admin.check.bookmarks import open_saved_progress
-from api.operator.admin.check.comparison import Comparison, Report
+from api.operator.admin.check.comparison import MetadataDiskComparison, Report
 from api.operator.admin.check.text import describe_report
 from api.operator.admin.check.verification import Verification
 from api.operator.admin.schema import CheckRequest
@@ -51,7 +51,7 @@ async def run_check(o, folder, *, reads=False, restart=False, queries_max=None, 
             reading = Verification(admin_of(o), None, marks) if reads else None
             if reading:
                 await reading.run()
-            return (await Comparison(admin_of(o), WrongCounters(), reading, marks).run(repair=False)).report
+            return (await MetadataDiskComparison(admin_of(o), WrongCounters(), reading, marks).run(repair=False)).report
     except* Interrupted:
         pass
     return None

@@ -6,7 +6,7 @@ import pytest
 from api.client.names import Name
 from api.core.data.coding import fragments
 from api.core.data.nodes import NodeState
-from api.operator.admin.check.lost import apply_deletion, plan_deletion
+from api.operator.admin.check.lost import apply_deletion, plan_lost_object_deletion
 from cluster.limits import BLOCK_BYTES
 from metaraft.check import references
 from metaraft.protocol.check import WrongCounters
@@ -43,7 +43,7 @@ async def test_short_stripes_are_repaired_and_lost_objects_are_named_and_deleted
         comparison = await compare(c.o, repair=True)
         assert (comparison.report.made, comparison.report.faulty, comparison.report.lost) == (3, 1, 1)
         deleted, o = [], c.o
-        await apply_deletion(admin_of(o), plan_deletion(comparison), deleted.append, None)
+        await apply_deletion(admin_of(o), plan_lost_object_deletion(comparison), deleted.append, None)
         assert [one.key for one in deleted] == ["lost"]
         del c.contents["lost"]
         assert (await compare(o)).report.has_no_differences

@@ -6,7 +6,7 @@ from math import inf
 import msgspec
 import pytest
 
-from api.operator.admin.disks.add import DiskAdditionPlan, apply_addition, plan_addition
+from api.operator.admin.disks.add import DiskAdditionPlan, apply_disk_addition, plan_disk_addition
 from api.operator.admin.disks.movement import zone_warnings
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
@@ -36,9 +36,9 @@ async def test_a_removed_disk_returns_even_if_the_command_is_interrupted(command
 
     meta.before = interrupt
     with suppress(Unavailable):
-        await apply_addition(MetaCalls(meta, CONFIG.timings), plan_addition(CONFIG, info.disks, wanted))
+        await apply_disk_addition(MetaCalls(meta, CONFIG.timings), plan_disk_addition(CONFIG, info.disks, wanted))
     meta.before, meta.gone = None, False
-    await apply_addition(MetaCalls(meta, CONFIG.timings), plan_addition(CONFIG, (await read()).disks, wanted))
+    await apply_disk_addition(MetaCalls(meta, CONFIG.timings), plan_disk_addition(CONFIG, (await read()).disks, wanted))
     assert (await read()).disks == (wanted,)
 
 
@@ -68,6 +68,8 @@ def test_a_zone_that_the_steward_changes_gets_a_warning() -> None:
 
 def test_a_known_disk_keeps_its_values_and_its_name() -> None:
     known = Disk(b"d" * 16, "chunk-1", "set", 7)
-    assert plan_addition(CONFIG, [known], Disk(known.disk_id, "chunk-1", "configured", 100)) == DiskAdditionPlan(known)
+    assert plan_disk_addition(CONFIG, [known], Disk(known.disk_id, "chunk-1", "configured", 100)) == DiskAdditionPlan(
+        known
+    )
     with pytest.raises(Refused, match="chunk-1 is registered with a different disk"):
-        plan_addition(CONFIG, [known], Disk(b"e" * 16, "chunk-1", "set", 7))
+        plan_disk_addition(CONFIG, [known], Disk(b"e" * 16, "chunk-1", "set", 7))

@@ -4,10 +4,10 @@ import msgspec
 import pytest
 
 from api.host.admin import processes as process
-from api.operator.admin.disks.change import plan_change
-from api.operator.admin.disks.last_replicas import undo_removal_if_needed
-from api.operator.admin.disks.movement import estimate_drain, why_coding_is_unsupported, why_disk_is_needed
-from api.operator.admin.disks.remove import apply_removal
+from api.operator.admin.disks.change import plan_disk_change
+from api.operator.admin.disks.last_replicas import undo_disk_removal_if_unsafe
+from api.operator.admin.disks.movement import estimate_drain_movement, why_disk_is_needed, why_disks_cannot_hold_schemes
+from api.operator.admin.disks.remove import apply_disk_removal
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
 from metaraft.protocol.commands.buckets import SetScheme
@@ -46,9 +46,13 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
             "bucket bucket would lose its protection: 4+2 needs 6 disks, at most 2 of them in a zone; "
             "6 disks in 3 zones can support 2+1, 2+2 to 3+2, 3+3"
         )
-        assert await why_coding_is_unsupported(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
-        assert not await why_coding_is_unsupported(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
-        assert (await plan_change(admin_of(o), second.node, zone=first.zone)).risk.refusal_code == "CodingNotCarried"
+        assert await why_disks_cannot_hold_schemes(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
+        assert not await why_disks_cannot_hold_schemes(
+            admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone)
+        )
+        assert (
+            await plan_disk_change(admin_of(o), second.node, zone=first.zone)
+        ).risk.refusal_code == "CodingNotCarried"
         await c.put("k")
         await c.commit(SetScheme("bucket", Replicated(3)))
         assert "are waiting to be rewritten" in await why_disk_is_needed(admin_of(o), second, 0)
@@ -57,14 +61,14 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
 async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_path):
     async with coded(tmp_path) as c:
         o, stripe = c.o, await c.put("k")
-        assert (await estimate_drain(admin_of(o), c.ids[0])).bytes == stripe.fragments[0].size
+        assert (await estimate_drain_movement(admin_of(o), c.ids[0])).bytes == stripe.fragments[0].size
         for number in (0, 1):
             await stop_daemon(o, number)
             made = await removal(o, number)
             made.raise_if_risky()
-            await apply_removal(admin_of(o), made, lose_chunks=False)
+            await apply_disk_removal(admin_of(o), made, lose_chunks=False)
         await stop_daemon(o, 2)
         with pytest.raises(Refused, match="1 object or upload has chunks"):
             (await removal(o, 2)).raise_if_risky()
         await c.commit(RemoveDisk(c.ids[2]))
-        assert await undo_removal_if_needed(admin_of(o).meta, [c.ids[2]]) == c.ids[2]
+        assert await undo_disk_removal_if_unsafe(admin_of(o).meta, [c.ids[2]]) == c.ids[2]

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 
 from api.operator.admin.action import Admin
 from api.operator.admin.disks.movement import (
-    estimate_drain,
+    estimate_drain_movement,
     estimate_rebalancing,
     highest_copy_count,
     why_disk_is_needed,
 )
-from api.operator.admin.disks.remove import apply_removal, plan_removal
+from api.operator.admin.disks.remove import apply_disk_removal, plan_removal
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
@@ -36,12 +36,12 @@ async def test_a_node_that_serves_is_drained_first(tmp_path: Path) -> None:
         await stored(o, "k")
         made = await removal(o)
         with pytest.raises(Refused, match=r"has 1 chunk. `trilith disk drain n1`") as raised:
-            await apply_removal(admin_of(o), made)
+            await apply_disk_removal(admin_of(o), made)
         assert raised.value.code == "NotDrained"
         assert "must be drained first; 0 of them are not on any other disk" in made.describe()
         await admin_of(o).meta.commit(ChangeDisk(made.disk.disk_id, state="draining"))
         with pytest.raises(Refused, match="It is being drained, and `trilith disk list` shows"):
-            await apply_removal(admin_of(o), await removal(o))
+            await apply_disk_removal(admin_of(o), await removal(o))
 
 
 async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: Path) -> None:
@@ -54,9 +54,9 @@ async def test_a_lost_node_is_removed_unless_it_has_the_last_replica(tmp_path: P
         await leave_on(o, 0, chunk)
         made = await removal(o)
         with pytest.raises(Refused, match="1 object or upload has chunks whose last good replica is on n1") as raised:
-            await apply_removal(admin_of(o), made)
+            await apply_disk_removal(admin_of(o), made)
         assert raised.value.code == "LastCopies"
-        await apply_removal(admin_of(o), made, lose_chunks=True)
+        await apply_disk_removal(admin_of(o), made, lose_chunks=True)
         assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
 
 
@@ -70,7 +70,7 @@ async def test_a_disk_returns_if_an_upload_ended_while_it_was_removed(tmp_path: 
 
         o.meta.before = once(RemoveDisk, end_upload)
         with pytest.raises(Refused, match="an upload finished during the removal"):
-            await apply_removal(admin_of(o), without_risk(made))
+            await apply_disk_removal(admin_of(o), without_risk(made))
         assert (await disks_of(o))[0].state == "draining"
 
 
@@ -86,13 +86,13 @@ async def test_an_interrupted_removal_is_completed(tmp_path: Path) -> None:
         assert (await plan_removal(elsewhere, "n1")).disk is None
         with pytest.raises(Refused, match="no disk in use is named n9"):
             await plan_removal(admin_of(o), "n9")
-        await apply_removal(admin_of(o), await removal(o))
+        await apply_disk_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["removed", "active", "active"]
         await o.meta.commit(RemoveDisk(first, restore=True), deadline=trio.current_time() + 5)
         await leave_on(o, 0, chunk)
         await o.meta.commit(RemoveDisk(first), deadline=trio.current_time() + 5)
         with pytest.raises(Refused, match="its chunks are only on n1"):
-            await apply_removal(admin_of(o), await removal(o))
+            await apply_disk_removal(admin_of(o), await removal(o))
         assert [disk.state for disk in await disks_of(o)] == ["draining", "active", "active"]
 
 
@@ -103,7 +103,7 @@ async def test_chunks_that_were_lost_before_do_not_prevent_a_removal(tmp_path: P
         await leave_on(o, 1, chunk)
         await o.meta.commit(RemoveDisk(o.disks.clients[1].disk_id), deadline=trio.current_time() + 5)
         await until(lambda: len(o.disks.nodes.status()) <= 2)
-        await apply_removal(admin_of(o), without_risk(await removal(o)))
+        await apply_disk_removal(admin_of(o), without_risk(await removal(o)))
         assert [disk.state for disk in await disks_of(o)] == ["removed", "removed", "active"]
 
 
@@ -113,7 +113,7 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         first, *others = await disks_of(o)
         admin = admin_of(o)
         config = o.disks.config
-        found = await estimate_drain(admin, first.disk_id)
+        found = await estimate_drain_movement(admin, first.disk_id)
         assert (found.replicas, found.bytes, admin.progress.counts) == (1, size, [1])
         assert found.describe(config) == "1 replica with 19.5 KiB is copied"
         assert "in about 60 seconds at" in found.describe(replace(config, limits=Limits(repair_bytes_per_s=MIB)))
@@ -132,7 +132,7 @@ async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path
         with pytest.raises(
             Refused, match="n1 is still needed: only 2 other disks accept new chunks, but bucket bucket needs 3 copies"
         ):
-            await apply_removal(admin_of(o), made)
+            await apply_disk_removal(admin_of(o), made)
         drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
         await o.meta.commit(drain, deadline=trio.current_time() + 5)
         (await removal(o)).raise_if_risky()
@@ -182,5 +182,5 @@ async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_sec
         made = await removal(o, 2)
         o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
         with pytest.raises(Refused, match="an upload finished during the removal"):
-            await apply_removal(admin_of(o), without_risk(made))
+            await apply_disk_removal(admin_of(o), without_risk(made))
         assert {disk.node for disk in await disks_of(o) if disk.state == "draining"} == {"n3"}

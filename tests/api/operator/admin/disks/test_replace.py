@@ -9,9 +9,9 @@ from api.operator.admin.check.consistency import Report
 from api.operator.admin.disks.last_replicas import removed_disks
 from api.operator.admin.disks.replace import (
     DiskReplacementPlan,
-    apply_replacement,
-    complete_replacement,
-    plan_replacement,
+    apply_disk_replacement,
+    finish_interrupted_replacement,
+    plan_disk_replacement,
 )
 from cluster.errors import Refused
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
@@ -46,13 +46,13 @@ async def test_a_replaced_disk_counts_again_if_it_has_the_last_replica(tmp_path:
         await o.meta.commit(drop, deadline=trio.current_time() + 5)
         for _ in range(2):
             with pytest.raises(Refused, match=f"only the old disk of n1, {old.disk_id.hex()}") as raised:
-                await apply_replacement(admin_of(o), plan, NEW, lose_chunks=False)
+                await apply_disk_replacement(admin_of(o), plan, NEW, lose_chunks=False)
             assert raised.value.code == "LastCopies"
             states = {disk.disk_id: disk.state for disk in await disks_of(o)}
             assert (states[old.disk_id], states[NEW]) == ("draining", "active")
 
         await name_holder(o, chunk, other.disk_id)
-        await apply_replacement(admin_of(o), plan, NEW, lose_chunks=False)
+        await apply_disk_replacement(admin_of(o), plan, NEW, lose_chunks=False)
         states = {disk.disk_id: disk.state for disk in await disks_of(o)}
         assert (states[old.disk_id], states[NEW]) == ("removed", "active")
 
@@ -63,11 +63,13 @@ async def test_an_interrupted_replacement_is_completed(tmp_path: Path) -> None:
         (chunk,) = rows(o)
         await leave_on(o, 0, chunk)
         old = (await disks_of(o))[0]
-        await apply_replacement(admin_of(o), DiskReplacementPlan("n1", old, None, Report(), ()), NEW, lose_chunks=True)
+        await apply_disk_replacement(
+            admin_of(o), DiskReplacementPlan("n1", old, None, Report(), ()), NEW, lose_chunks=True
+        )
         replaced = removed_disks(await space_of(o), "n1", old.disk_id)
         assert replaced == [old.disk_id]
         with pytest.raises(Refused, match="is registered again"):
-            await complete_replacement(admin_of(o), o.disks.config.chunkd[0])
+            await finish_interrupted_replacement(admin_of(o), o.disks.config.chunkd[0])
 
 
 async def test_a_replacement_is_refused_for_a_disk_in_use_and_for_the_last_replica(tmp_path: Path) -> None:
@@ -75,16 +77,16 @@ async def test_a_replacement_is_refused_for_a_disk_in_use_and_for_the_last_repli
         await stored(o, "k")
         admin, node, before = admin_of(o), o.disks.config.chunkd[0], await disks_of(o)
         await o.disks.nodes.wait_for_first_status()
-        plan = await plan_replacement(admin, node)
+        plan = await plan_disk_replacement(admin, node)
         with pytest.raises(Refused, match="n1 is still using its registered disk"):
-            await apply_replacement(admin, plan, plan.found)
+            await apply_disk_replacement(admin, plan, plan.found)
         await stop_daemon(o, 0)
-        plan = await plan_replacement(admin, node)
+        plan = await plan_disk_replacement(admin, node)
         assert (plan.found, plan.risk, plan.report.chunks, len(plan.others)) == (None, None, 1, 2)
         await leave_on(o, 0, *rows(o))
         await stop_daemon(o, 1)
-        plan = await plan_replacement(admin, node)
+        plan = await plan_disk_replacement(admin, node)
         assert plan.risk.refusal_code == "LastCopies"
         with pytest.raises(Refused, match=rf"on the old disk of n1, {node.disk_id}\. n2 did not respond"):
-            await apply_replacement(admin, plan, NEW)
+            await apply_disk_replacement(admin, plan, NEW)
         assert await disks_of(o) == before

@@ -13,7 +13,7 @@ from api.operator.admin.hosts.locations import (
     describe_host_fault_tolerance,
     find_lost_host,
     member_to_move,
-    publish_addresses,
+    publish_chunk_daemon_addresses,
 )
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.errors import Refused
@@ -100,7 +100,7 @@ async def test_disks_of_the_configuration_get_an_address_for_other_hosts() -> No
     known = msgspec.structs.replace(disk(1, 1), address="", weight=7)
     await meta.commit(RegisterDisk(known), deadline=inf)
     for _ in range(2):
-        await publish_addresses(meta, config, (await meta.read(GetSpace(), deadline=inf)).space)
+        await publish_chunk_daemon_addresses(meta, config, (await meta.read(GetSpace(), deadline=inf)).space)
     assert (await meta.read(GetSpace(), deadline=inf)).space.disks == (
         msgspec.structs.replace(known, address=daemon.listen),
     )

@@ -7,9 +7,9 @@ import pytest
 
 from api.operator.minio.admin import config, encryption, service
 from api.operator.minio.config.sections import (
-    format_line,
-    parse_lines,
-    parse_pairs,
+    format_config_line,
+    parse_config_lines,
+    parse_key_value_pairs,
     section_to_variables,
     variables_to_sections,
 )
@@ -26,11 +26,11 @@ SET, RESET = "PUT set-config-kv", "DELETE del-config-kv"
 
 
 def test_a_line_means_variables_and_reads_back():
-    pairs = parse_pairs('enable=on tls=on tls_skip_verify=off topic=cn=a b, dc=c sasl_password="x y=z"')
+    pairs = parse_key_value_pairs('enable=on tls=on tls_skip_verify=off topic=cn=a b, dc=c sasl_password="x y=z"')
     assert (pairs["topic"], pairs["sasl_password"]) == ("cn=a b, dc=c", "x y=z")
     variables = section_to_variables(name := "notify_kafka:My_id", pairs)
     assert variables["MINIO_NOTIFY_KAFKA_TLS_My_id"] == "on"
-    assert variables_to_sections(variables) == parse_lines(format_line(name, pairs)) == {name: pairs}
+    assert variables_to_sections(variables) == parse_config_lines(format_config_line(name, pairs)) == {name: pairs}
 
 
 @pytest.mark.usefixtures("derivations")

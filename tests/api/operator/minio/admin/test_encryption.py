@@ -29,7 +29,7 @@ def test_a_body_of_mc_opens_only_with_its_secret():
 
 async def test_no_key_is_derived_while_the_memory_limit_has_no_free_space(monkeypatch, autojump_clock):
     monkeypatch.setattr(memory_budget, "limit", 256 * MIB)
-    monkeypatch.setattr("cluster.machine.unreclaimable_bytes", lambda: 200 * MIB)
+    monkeypatch.setattr("cluster.machine.unreclaimable_memory_bytes", lambda: 200 * MIB)
     with pytest.raises(Unavailable, match="memory limit"):
         await Cipher(BufferPool(Limits(), wait_s=5)).decrypt("rootsecret", SENT_BY_MC)
 

@@ -3,30 +3,39 @@
 import hashlib
 from collections.abc import Mapping, Sequence
 
-from api.protocols.s3.auth.payload import Chunked
-from api.protocols.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, Scope, compute_signature, derive_signing_key
+from api.protocols.s3.auth.payload import ChunkedPayload
+from api.protocols.s3.auth.signing_key import (
+    EMPTY_SHA256,
+    ChunkSigningKey,
+    Scope,
+    compute_signature,
+    derive_signing_key,
+)
 from tests.api.protocols.s3.messages import ACCESS_KEY, SECRET
 
 SCOPE = Scope("20130524", "us-east-1")
 TIMESTAMP = "20130524T000000Z"
 
-SIGNED = Chunked(signed=True, trailer=False)
-SIGNED_TRAILER = Chunked(signed=True, trailer=True)
-UNSIGNED_TRAILER = Chunked(signed=False, trailer=True)
+SIGNED = ChunkedPayload(signed=True, trailer=False)
+SIGNED_TRAILER = ChunkedPayload(signed=True, trailer=True)
+UNSIGNED_TRAILER = ChunkedPayload(signed=False, trailer=True)
 
 FORMS = {"signed": SIGNED, "signed trailer": SIGNED_TRAILER, "unsigned trailer": UNSIGNED_TRAILER}
 
 
-def chunk_key(seed: str = "5" * 64) -> ChunkKey:
-    return ChunkKey(ACCESS_KEY, derive_signing_key(SECRET, SCOPE), TIMESTAMP, str(SCOPE), seed)
+def chunk_key(seed: str = "5" * 64) -> ChunkSigningKey:
+    return ChunkSigningKey(ACCESS_KEY, derive_signing_key(SECRET, SCOPE), TIMESTAMP, str(SCOPE), seed)
 
 
-def key_of(form: Chunked) -> ChunkKey | None:
+def key_of(form: ChunkedPayload) -> ChunkSigningKey | None:
     return chunk_key() if form.signed else None
 
 
 def frame(
-    form: Chunked, chunks: Sequence[bytes], trailers: Mapping[str, str] | None = None, key: ChunkKey | None = None
+    form: ChunkedPayload,
+    chunks: Sequence[bytes],
+    trailers: Mapping[str, str] | None = None,
+    key: ChunkSigningKey | None = None,
 ) -> bytes:
     """The body of a request: chunks, the empty one after them, trailers, the blank line."""
     key = key or key_of(form)
@@ -45,13 +54,13 @@ def frame(
     return b"".join((*out, b"\r\n"))
 
 
-def sign_chunk(key: ChunkKey, previous: str, chunk: bytes) -> str:
+def sign_chunk(key: ChunkSigningKey, previous: str, chunk: bytes) -> str:
     digest = hashlib.sha256(chunk).hexdigest()
     return compute_signature(
         key.key, f"AWS4-HMAC-SHA256-PAYLOAD\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{EMPTY_SHA256}\n{digest}"
     )
 
 
-def sign_trailers(key: ChunkKey, previous: str, lines: str) -> str:
+def sign_trailers(key: ChunkSigningKey, previous: str, lines: str) -> str:
     digest = hashlib.sha256((lines or "\n").encode()).hexdigest()
     return compute_signature(key.key, f"AWS4-HMAC-SHA256-TRAILER\n{TIMESTAMP}\n{SCOPE}\n{previous}\n{digest}")

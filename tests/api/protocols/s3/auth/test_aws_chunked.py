@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.protocols.s3.auth.aws_chunked import LINE_BYTES_MAX, SMALL_CHUNKS_MAX, TRAILER_BYTES_MAX, ChunkedDecoder
-from api.protocols.s3.auth.payload import Chunked
-from api.protocols.s3.auth.signing_key import ChunkKey
+from api.protocols.s3.auth.payload import ChunkedPayload
+from api.protocols.s3.auth.signing_key import ChunkSigningKey
 from cluster.errors import Refused
 from tests.api.protocols.s3.auth.chunked_bodies import (
     FORMS,
@@ -52,11 +52,11 @@ def cut(body: bytes, width: int) -> list[bytes]:
 
 
 def decode(
-    form: Chunked,
+    form: ChunkedPayload,
     pieces: Iterable[bytes],
     size: int = len(WHOLE),
     announced: Sequence[str] = (),
-    key: ChunkKey | None = None,
+    key: ChunkSigningKey | None = None,
 ) -> tuple[bytes, dict[str, str]]:
     """Payload and trailers of a body in pieces."""
     decoder = ChunkedDecoder(form, size, announced, key or key_of(form))
@@ -65,7 +65,7 @@ def decode(
     return payload, decoder.trailers
 
 
-def refused(form: Chunked, body: bytes, size: int = len(WHOLE), announced: Sequence[str] = ()) -> str:
+def refused(form: ChunkedPayload, body: bytes, size: int = len(WHOLE), announced: Sequence[str] = ()) -> str:
     """The code of the error for a body, which must be the same however the body is cut."""
     codes = set()
     for width in (len(body) + 1, 1, 7):

@@ -5,7 +5,7 @@ from copy import replace
 
 import pytest
 
-from api.protocols.s3.auth.presigned import hoisted_headers
+from api.protocols.s3.auth.presigned import headers_in_presigned_query
 from cluster.errors import Refused
 from tests.api.protocols.s3.auth.signature_examples import (
     EMPTY,
@@ -117,19 +117,19 @@ def test_a_changed_presigned_url_is_refused(old: str, new: str, refused: str) ->
 
 def test_headers_in_the_query_of_a_presigned_url_are_found() -> None:
     query = f"{PRESIGNED_QUERY}&x-amz-meta-A=b%20c&X-Amz-Acl=private&x-amz-content-sha256=UNSIGNED-PAYLOAD&prefix=x"
-    assert hoisted_headers(message("PUT", f"/k?{query}", HOST)) == {
+    assert headers_in_presigned_query(message("PUT", f"/k?{query}", HOST)) == {
         "x-amz-meta-a": "b c",
         "x-amz-acl": "private",
         "x-amz-content-sha256": "UNSIGNED-PAYLOAD",
     }
-    assert hoisted_headers(message("PUT", "/k?x-amz-acl=private", HOST)) == {}
-    assert hoisted_headers(GET_OBJECT) == {}
+    assert headers_in_presigned_query(message("PUT", "/k?x-amz-acl=private", HOST)) == {}
+    assert headers_in_presigned_query(GET_OBJECT) == {}
 
 
 def test_headers_in_the_query_are_found_however_the_signature_is_encoded() -> None:
     query = f"{PRESIGNED_QUERY}&x-amz-copy-source=b%2Fk".replace("X-Amz-Signature", "X-Amz-Signatur%65")
     assert "%65" in query
-    assert hoisted_headers(message("PUT", f"/k?{query}", HOST)) == {"x-amz-copy-source": "b/k"}
+    assert headers_in_presigned_query(message("PUT", f"/k?{query}", HOST)) == {"x-amz-copy-source": "b/k"}
 
 
 @pytest.mark.parametrize(
@@ -142,13 +142,13 @@ def test_headers_in_the_query_are_found_however_the_signature_is_encoded() -> No
 )
 def test_a_checksum_that_the_sdk_computed_without_the_body_of_a_put_is_ignored(checksum: str) -> None:
     query = f"{PRESIGNED_QUERY}&{checksum}&x-amz-meta-a=b"
-    assert hoisted_headers(message("PUT", f"/key?{query}", HOST)) == {"x-amz-meta-a": "b"}
+    assert headers_in_presigned_query(message("PUT", f"/key?{query}", HOST)) == {"x-amz-meta-a": "b"}
 
 
 def test_a_checksum_in_the_query_of_another_operation_counts() -> None:
     said = {"x-amz-checksum-crc32": "AAAAAA==", "x-amz-checksum-type": "FULL_OBJECT"}
     query = f"{PRESIGNED_QUERY}&uploadId=1&x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-checksum-type=FULL_OBJECT"
-    assert hoisted_headers(message("POST", f"/key?{query}", HOST)) == said
+    assert headers_in_presigned_query(message("POST", f"/key?{query}", HOST)) == said
     algorithm = "x-amz-checksum-algorithm=CRC32"
-    begun = hoisted_headers(message("PUT", f"/key?{PRESIGNED_QUERY}&{algorithm}", HOST))
+    begun = headers_in_presigned_query(message("PUT", f"/key?{PRESIGNED_QUERY}&{algorithm}", HOST))
     assert begun == {"x-amz-checksum-algorithm": "CRC32"}

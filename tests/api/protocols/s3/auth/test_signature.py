@@ -6,7 +6,7 @@ from copy import replace
 import pytest
 
 from api.protocols.s3.auth.claims import ClaimV4
-from api.protocols.s3.auth.payload import Chunked, HashedPayload, Unsigned
+from api.protocols.s3.auth.payload import ChunkedPayload, HashedPayload, UnsignedPayload
 from api.protocols.s3.auth.signature import parse
 from api.protocols.s3.auth.signing_key import Scope, SigningKeyCache, compute_signature, derive_signing_key
 from api.runtime.http.messages import Request
@@ -62,16 +62,16 @@ def test_a_request_without_a_signature_is_anonymous() -> None:
     ("request_", "payload"),
     [
         (GET_OBJECT, HashedPayload(hashlib.sha256().digest())),
-        (PRESIGNED, Unsigned()),
-        (CHUNKED, Chunked(signed=True, trailer=False)),
-        (TRAILER, Chunked(signed=True, trailer=True)),
+        (PRESIGNED, UnsignedPayload()),
+        (CHUNKED, ChunkedPayload(signed=True, trailer=False)),
+        (TRAILER, ChunkedPayload(signed=True, trailer=True)),
         (
             signed(
                 message("PUT", "/b/k", HOST),
                 "host;x-amz-content-sha256;x-amz-date",
                 "STREAMING-UNSIGNED-PAYLOAD-TRAILER",
             ),
-            Chunked(signed=False, trailer=True),
+            ChunkedPayload(signed=False, trailer=True),
         ),
     ],
 )

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from api.protocols.s3.auth.presigned import hoisted_headers
+from api.protocols.s3.auth.presigned import headers_in_presigned_query
 from api.protocols.s3.auth.signature import VerifiedSignature, parse, verify
 from api.protocols.s3.auth.signature_v2 import ALLOWED_UNSIGNED_PARAMETERS, SIGNED_PARAMETERS
 from api.protocols.s3.protocol.operations import OPERATIONS
@@ -274,7 +274,7 @@ def test_an_expiry_that_is_not_a_number_of_seconds_is_refused(expires: bytes) ->
 def test_headers_in_the_query_are_covered_and_found() -> None:
     request = presigned("k", int(NOW), "&x-amz-acl=private", lines="x-amz-acl:private\n")
     check(request)
-    assert hoisted_headers(request) == {"x-amz-acl": "private"}
+    assert headers_in_presigned_query(request) == {"x-amz-acl": "private"}
     assert code(replace(request, query=request.query.replace(b"private", b"public-read"))) == "SignatureDoesNotMatch"
     assert code(replace(request, headers={**request.headers, "x-amz-meta-a": "b"})) == "SignatureDoesNotMatch"
 
@@ -282,7 +282,7 @@ def test_headers_in_the_query_are_covered_and_found() -> None:
 def test_other_headers_may_be_repeated_in_the_query_in_any_case() -> None:
     request = presigned("k", int(NOW), "&Cache-Control=no-cache&Content-Type=a&CONTENT-LANGUAGE=de&If-None-Match=%2A")
     check(request)
-    assert hoisted_headers(request) == {"if-none-match": "*"}
+    assert headers_in_presigned_query(request) == {"if-none-match": "*"}
 
 
 def test_a_header_in_the_query_cannot_contain_another() -> None:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 
 import pytest
 
-from api.protocols.s3.auth.payload import HashedPayload, Payload, Unsigned, parse_payload_header
+from api.protocols.s3.auth.payload import HashedPayload, Payload, UnsignedPayload, parse_payload_header
 from api.protocols.s3.auth.signed_body import Body, open_body
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
@@ -37,7 +37,7 @@ def refused(request: Request, payload: Payload) -> str:
 
 
 async def test_an_unsigned_body_is_returned_as_it_is() -> None:
-    body = open_body(put([b"abc", b"def"]), Unsigned(), None)
+    body = open_body(put([b"abc", b"def"]), UnsignedPayload(), None)
     assert (body.length, body.sha256, body.announced) == (6, None, ())
     assert await read(body) == b"abcdef"
     assert body.trailers == {}
@@ -47,7 +47,7 @@ async def test_an_unsigned_body_is_returned_as_it_is() -> None:
 async def test_a_body_with_the_signed_hash_is_accepted(is_skipped: bool) -> None:
     body = open_body(put([b"abc", b"def"]), HashedPayload(SHA256), None)
     if is_skipped:
-        body.skip_hash()
+        body.skip_sha256_verification()
     assert (body.length, body.sha256) == (6, SHA256)
     assert await read(body) == b"abcdef"
 
@@ -66,7 +66,7 @@ async def test_a_body_with_another_hash_is_refused_at_its_end() -> None:
 
 async def test_a_skipped_hash_is_not_checked() -> None:
     body = open_body(put([b"abcdeg"]), HashedPayload(SHA256), None)
-    body.skip_hash()
+    body.skip_sha256_verification()
     assert await read(body) == b"abcdeg"
     assert body.sha256 == SHA256
 
@@ -148,7 +148,7 @@ def test_a_list_of_trailers_may_end_in_commas(text: str) -> None:
     assert body.announced == ((CRC,) if text.strip(", ") else ())
 
 
-@pytest.mark.parametrize("payload", [Unsigned(), HashedPayload(SHA256), SIGNED])
+@pytest.mark.parametrize("payload", [UnsignedPayload(), HashedPayload(SHA256), SIGNED])
 def test_a_trailer_may_be_announced_only_for_a_payload_with_one(payload: Payload) -> None:
     assert refused(put([], {"x-amz-trailer": CRC}), payload) == "MalformedTrailerError"
 
@@ -156,8 +156,8 @@ def test_a_trailer_may_be_announced_only_for_a_payload_with_one(payload: Payload
 @pytest.mark.parametrize(
     ("headers", "payload"),
     [
-        ({}, Unsigned()),
-        ({"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}, Unsigned()),
+        ({}, UnsignedPayload()),
+        ({"x-amz-content-sha256": "UNSIGNED-PAYLOAD"}, UnsignedPayload()),
         ({"x-amz-content-sha256": SHA256.hex().upper()}, HashedPayload(SHA256)),
         ({"x-amz-content-sha256": "STREAMING-UNSIGNED-PAYLOAD-TRAILER"}, UNSIGNED_TRAILER),
     ],

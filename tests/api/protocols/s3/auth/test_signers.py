@@ -19,7 +19,7 @@ from botocore.credentials import Credentials
 
 from api.protocols.s3.auth.canonical_request import canonical_queries, normalize_whitespace
 from api.protocols.s3.auth.claims import ClaimV2, ClaimV4
-from api.protocols.s3.auth.presigned import hoisted_headers
+from api.protocols.s3.auth.presigned import headers_in_presigned_query
 from api.protocols.s3.auth.signature import parse, verify
 from api.protocols.s3.auth.signature_v2 import ALLOWED_UNSIGNED_PARAMETERS
 from api.protocols.s3.protocol.routing import REPEATED_HEADERS
@@ -144,7 +144,7 @@ def meaning(request: Request) -> object:
             date = [] if claim.expires_at is not None or "x-amz-date" in headers else ["date"]
             plain = {name: headers.get(name, "").strip() for name in ["content-md5", "content-type", *date]}
             amz = {name: value.strip() for name, value in headers.items() if name.startswith("x-amz-")}
-            hoisted = {} if claim.expires_at is None else hoisted_headers(request)
+            hoisted = {} if claim.expires_at is None else headers_in_presigned_query(request)
             covered = {**plain, **hoisted, **amz}
             items = [item.partition("=") for item in canonical_queries(request.query)[0].split("&")]
             of_headers = hoisted.keys() | REPEATED_HEADERS

@@ -6,7 +6,7 @@ import trio
 
 from api.core.operations.objects import Objects
 from api.protocols.s3.minio import archives, forced_deletes, snowball
-from api.runtime.admission.documents import DocumentMemory
+from api.runtime.admission.documents import RequestBodyMemoryLimit
 from tests.api.protocols.s3.local_dialect import md5
 from tests.api.protocols.s3.minio.boxes import LOCKING, VERSIONING, box, keys
 from tests.api.protocols.s3.minio.packing import EXTRACT, packed
@@ -78,7 +78,7 @@ async def test_s12_an_archive_stores_nothing_unless_all_of_it_is_signed_and_allo
         link = root.presign("PUT", "/box/x.tar", EXTRACT)
         assert code(await root.cluster.call("PUT", link, good, key=None)) == "AccessDenied"
         monkeypatch.setattr(archives, "ARCHIVE_BYTES_MAX", len(good))
-        monkeypatch.setattr(snowball, "_memory", DocumentMemory(len(good)))
+        monkeypatch.setattr(snowball, "_memory", RequestBodyMemoryLimit(len(good)))
         assert code(await root("PUT", "/box/x.tar", good + b"\0", EXTRACT)) == "EntityTooLarge"
         assert code(await root("PUT", "/box/x.tar", gzip.compress(good), EXTRACT)) == "SlowDown"
         assert await keys(root) == []

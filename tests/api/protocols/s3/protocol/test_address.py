@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.protocols.s3.protocol.address import Address, bucket_of_host, resolve_address
+from api.protocols.s3.protocol.address import Address, bucket_of_host, resolve_bucket_and_key
 
 DOMAINS = ("s3.example.com",)
 
@@ -26,8 +26,8 @@ DOMAINS = ("s3.example.com",)
 )
 def test_the_host_names_the_bucket_wherever_that_is_unambiguous(host: str, bucket: str) -> None:
     assert bucket_of_host(host, DOMAINS) == bucket
-    assert resolve_address(host, b"/other/key", DOMAINS) == Address(bucket.encode(), b"other/key", virtual=True)
-    assert resolve_address(host, b"/", DOMAINS) == Address(bucket.encode(), None, virtual=True)
+    assert resolve_bucket_and_key(host, b"/other/key", DOMAINS) == Address(bucket.encode(), b"other/key", virtual=True)
+    assert resolve_bucket_and_key(host, b"/", DOMAINS) == Address(bucket.encode(), None, virtual=True)
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_the_host_names_the_bucket_wherever_that_is_unambiguous(host: str, bucke
     ],
 )
 def test_other_hosts_are_path_style(host: str) -> None:
-    assert resolve_address(host, b"/photos/a%2Fb//c", DOMAINS) == Address(b"photos", b"a/b//c")
+    assert resolve_bucket_and_key(host, b"/photos/a%2Fb//c", DOMAINS) == Address(b"photos", b"a/b//c")
 
 
 def test_a_configured_domain_may_be_below_localhost() -> None:

@@ -15,7 +15,7 @@ from api.protocols.s3.protocol.checksums import (
     checksum_headers,
     expected_digests,
     has_body_checksum,
-    parse_algorithm,
+    parse_checksum_algorithm,
     parse_completion_checksum,
     primary_checksum,
 )
@@ -156,10 +156,10 @@ def test_a_body_is_checked_if_the_request_states_any_digest() -> None:
 
 
 def test_algorithm_names_are_case_insensitive() -> None:
-    assert parse_algorithm("crc64nvme") == "CRC64NVME"
+    assert parse_checksum_algorithm("crc64nvme") == "CRC64NVME"
     for name in ("", "MD4", "BLAKE3", "CRC64", "é"):
         with raises_code(Refused, "InvalidRequest"):
-            parse_algorithm(name)
+            parse_checksum_algorithm(name)
 
 
 # ---- uploads

@@ -2,7 +2,7 @@
 
 import pytest
 
-from api.runtime.admission.documents import DocumentMemory
+from api.runtime.admission.documents import RequestBodyMemoryLimit
 from cluster.errors import Unavailable
 from cluster.limits import MIB
 from tests.api.protocols.s3.local_dialect import md5
@@ -10,7 +10,7 @@ from tests.api.protocols.s3.signed_client import ANN_DATA, code, two_users
 
 
 def test_documents_share_a_limit_and_count_only_the_bytes_that_arrived() -> None:
-    memory = DocumentMemory(100)
+    memory = RequestBodyMemoryLimit(100)
     with memory.buffer() as slow, memory.buffer() as other:
         memory.append(slow, b"x" * 10)
         memory.append(other, b"x" * 90)
