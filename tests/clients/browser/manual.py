@@ -34,7 +34,7 @@ def browse(browser, start):
         page.goto(start + path)
         headings[page.url] = page.locator("h1").first.inner_text()
     page.goto(f"{start}docs/")
-    page.get_by_role("link", name="Publish a website").first.click()
+    page.get_by_role("link", name="Static websites and CDNs").first.click()
     page.get_by_role("heading", name="Host names").wait_for()
     return {"headings": headings, "responses": responses}
 
