@@ -108,7 +108,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         assert "2 replicas were created" in repaired.stderr
         refused = check(folder, "--delete-lost")
         assert refused.returncode == CommandExit.REFUSED
-        assert "NotConfirmed: nothing was deleted; --yes goes on" in refused.stderr
+        assert "NotConfirmed: nothing was deleted; --yes skips this confirmation" in refused.stderr
         roles.kill("chunk-1")
         down = check(folder, "--delete-lost", "--yes")
         assert down.returncode == CommandExit.INCOMPLETE

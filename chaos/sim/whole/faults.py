@@ -238,10 +238,12 @@ class Faults:
             original["_switch_to_compacted_copy"](*arguments)
 
         replace_attributes(compaction, COMPACTION_DELAY_S=1.0)
-        replace_attributes(compaction.Compaction, _is_due=lambda _: True, _switch_to_copy=switch_to)
+        replace_attributes(compaction.Compaction, _is_due=lambda _: True, _switch_to_compacted_copy=switch_to)
         has_begun = began.wait(12)
         replace_attributes(
-            compaction.Compaction, _is_due=original["_is_due"], _switch_to_copy=original["_switch_to_compacted_copy"]
+            compaction.Compaction,
+            _is_due=original["_is_due"],
+            _switch_to_compacted_copy=original["_switch_to_compacted_copy"],
         )
         if has_begun and self._rng.random() < 0.7:
             WORLD.sleep(self._rng.uniform(0, 8 * server.drives[0].sync_s))
@@ -295,7 +297,7 @@ class Faults:
             (resting.add if (found := rest_ms(lease)) else resting.discard)(lease)
             return found
 
-        replace_attributes(StewardLease, _idle_extension_ms=recording_rest_ms)
+        replace_attributes(StewardLease, _idle_lease_extension_ms=recording_rest_ms)
         for server in self._servers:
             server.restore_default_timings()
             self.restart(server)

@@ -47,7 +47,7 @@ class Holder:
 async def test_only_a_holder_that_is_slow_by_itself_is_skipped(autojump_clock, odd, wait_s):
     link, faults, scheme = trio.Lock(), [], ErasureCoded(8, 3)
     holders = [Holder(number, link, wait_s if number == odd else 0) for number in range(scheme.k)]
-    nodes = MagicMock(read_candidates=lambda numbers: [holders[number] for number in numbers])
+    nodes = MagicMock(candidate_daemons_for_read=lambda numbers: [holders[number] for number in numbers])
     context = ReadContext(nodes, Timings(), 1, "", lambda _id, node, fault, _reason: faults.append((node.name, fault)))
     fragments = [SimpleNamespace(fragment_id=b"", holders=(one.disk_id,)) for one in holders]
     sources = StripeFragmentReader(SimpleNamespace(scheme=scheme, size=CHUNK_BYTES, fragments=fragments), context, None)
