@@ -52,9 +52,10 @@ def write_endpoints(directory: Path, endpoints: Endpoints) -> None:
 
 
 def is_copied_folder(directory: Path) -> bool:
-    """Return whether the folder is a copy of a running cluster's folder, judging by its `endpoints.json`.
+    """Return whether the folder is a copy of a running cluster's folder, judging by the folder path in its
+    `endpoints.json`.
 
-    Older releases do not record the folder in that file, so for them the supervisor's lock decides.
+    Older releases do not record the path in that file, so for them this checks the supervisor's lock instead.
     """
     with suppress(OSError, ValueError, msgspec.DecodeError):
         values = msgspec.json.decode((directory / ENDPOINTS_FILE).read_bytes(), type=dict[str, object])
@@ -84,6 +85,8 @@ def read_endpoints(directory: Path, *, needs_api: bool = True) -> Endpoints:
                 f"{directory} has no cluster. {others}. To create a new cluster instead, run {start_command(directory)}"
             )
         raise Unavailable("NotRunning", describe_autojoin_wait(directory) or message) from None
+    except NotADirectoryError:
+        raise Refused("BadFolder", f"{directory} is not a directory; give the folder of a cluster") from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error
     if needs_api and not found.operator:

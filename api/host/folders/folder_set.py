@@ -70,7 +70,7 @@ SPIN_UP_TIMEOUT_S = 60.0
 
 _FORK_DESCRIPTION = "a copy of this server that has run on its own"
 
-# Matches the folders of `cluster.local.create.socket_folder`.
+# This must match the folder names that `cluster.local.create.socket_folder` generates.
 _SHARED_SOCKETS = re.compile(r"^unix:/.*/trilith-[0-9]+-[0-9a-f]{12}/")
 
 
@@ -181,9 +181,9 @@ class FolderSet(ExitStack):
         self.refresh(new_generation=True)
 
     def can_run_without_work_folder(self) -> bool:
-        """Return whether the host can run directly from its only folder, without a work folder.
+        """Return whether the host can run directly from its only folder, without a temporary work folder.
 
-        The folder must be able to store the configuration and key files, the sockets and the pid files.
+        For that, its folder must be able to store the configuration and key files, the sockets and the pid files.
         """
         (one,) = self.folders
         if not one.hangs:
@@ -195,7 +195,7 @@ class FolderSet(ExitStack):
         return False
 
     def use_work_folder(self) -> None:
-        """Switch `base` to a temporary work folder. No node may be running."""
+        """Switch `base` to a temporary work folder. Call this only while no node is running."""
         self.base = self.enter_context(open_work_folder([one.scan.identity for one in self.used_folders]))
         self._work_folder_files = read_host_files(self.base)
         self._sync_work_folder()
@@ -217,12 +217,13 @@ class FolderSet(ExitStack):
         )
 
     def refresh(self, *, trusts_base: bool = False, new_generation: bool = False) -> str:
-        """Scan all folders, accept changes of files and drives, and store the new state in each folder.
+        """Scan all folders, accept changes of drives and of the configuration and key files, and store the new state in
+        each folder.
 
         Returns "" if at least one drive has stored the state, and otherwise the problems of the folders. With
         `trusts_base`, no change in `base` counts as damage. `new_generation` gives `cluster.copy` a new generation
         (version number) even if nothing has changed. The host does that when it starts and stops, so that a copy of the
-        folders which runs elsewhere is recognized as a fork.
+        folders which runs elsewhere is recognized as having diverged (a fork).
         """
         if not self.keeps_copies and not is_work_folder(self.base):
             return ""
@@ -425,7 +426,9 @@ class FolderSet(ExitStack):
             node.name for node in config.member if node.name in self._placement.locations and node.name not in first
         ]
         if self.layout.is_changing and len(lost) < len(config.member):
-            lost = []  # the configuration may have members that do not vote yet, or that have left
+            # Report no member as lost, because the configuration may list members that do not vote yet, or that have
+            # left.
+            lost = []
         if first and 2 * len(lost) >= len(config.member) and not is_reachable_by_other_hosts(config):
             problems = "".join(f"; {one.path} {one.problem}" for one in self.folders if one.problem)
             problems += "".join(
@@ -486,8 +489,8 @@ class FolderSet(ExitStack):
         )
 
     def _accept_file_changes(self, one: HostFolder, *, is_start: bool) -> None:
-        """Accept the files that somebody has changed in a folder, unless they are damaged or have also changed
-        elsewhere."""
+        """Accept the configuration and key files that somebody has changed in a folder, unless they are damaged or have
+        also changed in another folder."""
         scan = one.scan
         if one.known_files is None:
             one.known_files = dict(scan.copy.files if scan.copy else scan.files)
@@ -531,8 +534,8 @@ class FolderSet(ExitStack):
             )
 
     def _accept_base_folder_changes(self) -> None:
-        """Accept the file changes in `base` without checking for damage, because only Trilith writes to a work
-        folder."""
+        """Accept changes to the configuration and key files in `base` without checking for damage, because `base` is a
+        temporary work folder to which only Trilith writes."""
         before = self._work_folder_files if is_work_folder(self.base) else self._copy.files
         found = self._work_folder_files = read_host_files(self.base, before)
         if config_from_files(found) is not None and all(name in found for name in KEYS if name in before):
@@ -662,8 +665,10 @@ def _raise_non_os_errors(errors: Iterable[Exception | None]) -> None:
 
 
 def require_write_permission(folder: Path) -> None:
-    """Check that the current user may write to a folder. Raises Refused (BadFolder) otherwise."""
+    """Check that a folder is a directory to which the current user may write. Raises Refused (BadFolder) otherwise."""
     existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
+    if not os.path.isdir(existing):
+        raise Refused("BadFolder", f"{existing} is not a directory; give the path of a directory, or of a new one")
     if not os.access(existing, os.W_OK | os.X_OK) and not is_read_only(existing):
         raise Refused(
             "BadFolder",
