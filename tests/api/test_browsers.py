@@ -92,7 +92,7 @@ async def test_a_signature_survives_only_the_changes_that_have_no_effect() -> No
         for signed, changed, named in (
             ({}, {"host": "upstream", "x-forwarded-host": "example.com"}, b"upstream"),
             ({"x-amz-meta-a_b": "1"}, {"x-amz-meta-a_b": None}, b"a proxy removed them: x-amz-meta-a_b"),
-            ({"content-length": "7"}, {"content-length": None}, b"proxy: content-length"),
+            ({"content-length": "7"}, {"content-length": None}, b"a proxy removed them: content-length"),
         ):
             answer = await send(signed, changed)
             assert code(answer) == "SignatureDoesNotMatch"

@@ -38,7 +38,7 @@ def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(s
         assert "done: all its objects use version 2" in trilith("kms", "rotate", "pay", *here).stdout
         assert Http(site.access()).s3("GET", "/default/pay").body == DATA
 
-        assert f"1 key, under the cluster key {old_hash}" in trilith("snapshot", "verify", backup).stdout
+        assert f"1 key, encrypted with the cluster key {old_hash}" in trilith("snapshot", "verify", backup).stdout
         for key, opens in ((old_key, True), (new_key, False)):
             done = trilith("snapshot", "verify", backup, "--cluster-key-file", key, "--json", code=None)
             assert (done.returncode, "NoClusterKey" in done.stderr) == ((0, False) if opens else (8, True))

@@ -15,15 +15,16 @@ _PACKS: tuple[MetricDefinition[PackUsage], ...] = (
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
-    """Report the disks on which pack compaction fails, and the pack metrics."""
+    """Report the disks on which the compaction of packs (files that hold many small chunks) fails, and the pack
+    metrics."""
     disks = survey.facts.chunkds
-    # Without --force, `trilith process restart` refuses because writes would fail briefly.
+    # Without --force, `trilith process restart NAME` refuses because writes would fail briefly.
     force = ["--force"] * (len(disks) < 3)
     for disk in disks:
-        # A failed or read-only disk has a finding of its own.
+        # A failed or read-only disk has its own entry in the status report.
         if disk.packs and disk.packs.error and disk.state in ("ok", "full"):
             text = f"{disk.name} cannot free the space of deleted chunks: {disk.packs.error}"
-            # A restart does not help a full disk. The finding about the full disk already has the remedy.
+            # A restart does not help a full disk. The status entry about the full disk already says what to do.
             remedy = () if disk.state == "full" else ("process", "restart", disk.name, *force)
             report.add("degraded", text, *remedy, host=disk.host, node=disk.name)
     report.tables.append((("disk",), _PACKS, [((disk.name,), disk.packs) for disk in disks if disk.packs]))

@@ -18,7 +18,7 @@ async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch
     async with watched() as cluster:
         fields.update(database_bytes=GIB * 13 // 16, map_bytes=GIB)
         command = "trilith settings set limits.map_bytes=2GiB"
-        await cluster.shows("ok", 0, "fills 81 %", command)
+        await cluster.shows("ok", 0, "uses 81 %", command)
         parse_command(command)
         fields.update(catch_up=CatchUp("log", 12_000))
         await cluster.shows("degraded", 0, "from the log, and has 12,000 entries left")
