@@ -70,7 +70,8 @@ class BrowserMiddleware:
     def is_s3(self, scope: HTTPScope) -> bool:
         """Return whether a request for the path of a health check belongs to the S3 API instead.
 
-        Unlike `Router.is_s3`, this allows for MinIO, which serves health checks under every `NAME.localhost`.
+        Unlike `Router.is_s3`, this can ignore the bucket in a host `NAME.localhost`, to behave like MinIO, which serves
+        its health checks under every such host.
         """
         if self._section.like_minio and scope["raw_path"].startswith(b"/minio/"):
             kept = [
@@ -121,7 +122,7 @@ class BrowserMiddleware:
 
     async def _handle_anonymous_read(self, request: Request) -> Response:
         response = await self._router.handle(request)
-        if response.status == 401:  # the REST API's challenge would hide public buckets named `objects` or `buckets`
+        if response.status == 401:  # try S3 too: a REST API 401 would hide public buckets named `objects` or `buckets`
             request.notes.resource = ""
             found = await self._router.s3.handle(request)
             return response if found.error_code in ("AccessDenied", "NoSuchBucket") else found

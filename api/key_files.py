@@ -82,13 +82,15 @@ class KeyReloader:
     async def _record_loaded_key_versions(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(record_loaded_keys, self._config, self.name, used)
-        # The process can still serve, but key rotation commands wait for the record of loaded key versions.
+        # The process can still serve if it fails to record which key versions it has loaded, but key rotation commands
+        # wait for that record.
         except OSError as error:
             _log.warning("key_versions_not_noted", reason=str(error))
 
 
 def _read_key_files(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
-    # Read the file versions before the keys, so that the next check detects any later change.
+    # Record the key files' versions before reading the keys, so that the next check detects any later change to the
+    # files.
     found = key_file_versions(config)
     root = read_credentials(config.path(config.identity.credentials))
     accepted = tuple(one.secret_key for one in read_accepted_secrets(config, time.time()))

@@ -213,7 +213,7 @@ async def _start_periodic_workers(services: trio.Nursery, apps: ApiComponents, c
     for sampler in (apps.traffic, apps.events):
         services.start_soon(sampler.run)
     if config.alerts.webhook:
-        # Imported late to save memory in a cluster without a webhook.
+        # Imported late to save memory in a cluster without an alert webhook.
         from api.operator.alerts.announcer import send_alerts
 
         services.start_soon(send_alerts, config, apps.nodes, apps.status.read, apps.process.bucket_made)
@@ -267,9 +267,9 @@ async def _create_default_bucket(apps: ApiComponents, config: Config) -> float:
     found = None
     with suppress_refused("NoSuchBucket"):
         found = await buckets.find(DEFAULT_BUCKET, call)
-    # A server starts without a bucket, as MinIO does.
+    # A cluster started with `trilith server` has no bucket at first, like MinIO.
     if found is None and not (was_created_by_server_command(config) or apps.nodes.is_extra):
-        # Uses replicas, because the disks available for erasure coding are not known yet.
+        # The default bucket uses replicas, because the disks available for erasure coding are not known yet.
         with suppress_refused("BucketAlreadyExists"):
             await buckets.create(DEFAULT_BUCKET, call, Replicated(config.copies))
     apps.process.bucket_made.set()

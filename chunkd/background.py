@@ -153,7 +153,7 @@ class BackgroundTransfers:
     ) -> tuple[messages.GetResponse, memoryview, TrilithError | None]:
         """Read a range of a chunk, and return the response, the data and the read error, if any.
 
-        After an error, the data read so far is returned, because it is still useful for decoding.
+        After an error, the data read so far is returned, because it is still useful for erasure decoding.
         """
         with closing(self._store.open_chunk(name)) as chunk:
             start, stop = block_aligned_range(body, chunk.length)

@@ -16,8 +16,8 @@ from cluster.local.listed_hosts import LISTED_VARIABLE
 from cluster.rpc.server import Peer
 
 LAST_REPORT_KEPT_S = 60.0
-"""How long the last worker report of a disconnected process is still forwarded. The report may list alerts that the
-process has just sent."""
+"""How long a disconnected process's last report on its background work is still forwarded. The report may list alerts
+that the process has just sent."""
 
 
 class Pollers:

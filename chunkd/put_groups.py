@@ -34,7 +34,8 @@ BYTES_MAX = 4 * MIB
 syncs."""
 
 UPLOAD_COUNT_TTL_S = 0.05
-"""How long after its last put the upload count reported by an API process stays valid."""
+"""An API process reports with each put how many uploads it is running. That count stays valid for this long after its
+last put."""
 
 _log = get_logger("chunkd")
 
@@ -46,7 +47,8 @@ class _PutGroup:
         self.chunks: list[UnverifiedChunk] = []
         self.size = 0
         self.on_ends: list[OnEnd] = []
-        # Highest metadata revision that the puts carry; using it for all chunks only delays their deletion.
+        # Record the highest metadata revision of these puts for all their chunks. A revision that is too high is safe:
+        # it only delays garbage collection.
         self.seen = 0
         self.is_filled = False
         self.filling = threading.Lock()  # held until the group of puts is full; cheaper than a `threading.Event`

@@ -1,4 +1,5 @@
-"""Keeps the flag file `short` on a disk while its daemon holds reports of under-replicated chunks, or has lost some.
+"""Keeps a flag file, named `short`, on a disk while its daemon holds reports of under-replicated chunks, or has lost
+some of those reports.
 
 The reports are only in memory. A daemon that finds a flag file which it did not write itself assumes that reports were
 lost, so the status is degraded until the steward has completed a replica scan. Such a file dates from before the
@@ -40,8 +41,8 @@ class UnderReplicatedFlag:
         under_replicated.add((), dropped=self._known is not None)
 
     def record_change(self, *, of_folder: bool = False) -> None:
-        """Schedule an update of the flag file, because the reports have changed or, with `of_folder`, the disk's folder
-        has."""
+        """Schedule an update of the file that flags this disk as having under-replicated chunks. Call this when the
+        reports of such chunks have changed or, with `of_folder`, when the disk's folder has."""
         self._may_be_foreign |= of_folder
         self._changed.set()
 

@@ -14,11 +14,13 @@ MAINTENANCE_INTERVAL_S = 60.0
 """How often the daemon empties the trash and checks its packs and folders for changes."""
 
 COMPACTION_DELAY_S = 0.2
-"""Compaction waits this long after a deletion, so that it does not copy records that the next call will delete."""
+"""Compaction waits this long after a deletion, so that it does not copy records that the next delete request is about
+to remove."""
 
 STARTUP_GRACE_S = 600.0
-"""For this long after startup, a disk that has a trash and enough free space erases nothing. The disk may be part of an
-old copy of a cluster whose metadata still needs deleted chunks (`chunkd.store.undelete`)."""
+"""For this long after startup, a disk that has a trash and enough free space erases nothing. The disk may belong to a
+copy of a running cluster, whose metadata is older than the disk and still references chunks that were deleted since
+(`chunkd.store.undelete`)."""
 
 _log = get_logger("chunkd")
 

@@ -29,8 +29,8 @@ from cluster.log import get_logger
 from cluster.memory import memory_budget
 
 PAUSE_FACTOR = 9.0
-"""The pause after each time slice that verifies recently read replicas, as a multiple of the slice's duration. It is
-needed because the disk budget is not aware of clients that read from the page cache."""
+"""After each time slice spent verifying recently read replicas, pause for this multiple of the slice's duration. The
+rate limit for background disk work is not enough, because it does not notice clients that read from the page cache."""
 
 REVERIFY_AFTER_S = 86_400.0
 """After a read has caused a replica to be verified, more reads do not cause another verification for this long (one
@@ -80,8 +80,8 @@ class Verifier:
         return self._counts
 
     async def verify(self, names: Sequence[ChunkName]) -> list[Verdict]:
-        """Verify replicas for one time slice, and return `good`, `bad` or `missing` for each of the first `names`, but
-        for at least one. Raises Unavailable."""
+        """Verify replicas in the order of `names` for one time slice, but at least one replica. Return `good`, `bad` or
+        `missing` for each replica that was verified. Raises Unavailable."""
         return (await self._threads.run_background(self._verify_for_one_time_slice, names))[0]
 
     def queue_recently_read_chunks(self, names: Iterable[ChunkName]) -> None:

@@ -14,8 +14,8 @@ from math import inf
 import trio
 
 HELD_PER_FREE = 8
-"""The largest allowed ratio of the amount of a resource that one caller holds to the amount that is still free. A
-single caller can get eight ninths of a resource."""
+"""The largest allowed ratio of the amount of a resource that one caller holds to the amount that is still free. So a
+single caller can get at most eight ninths of a resource."""
 
 QUEUE_WAIT_S_MAX = 40.0
 """The longest time that a task waits for a `FairSemaphore` slot while the queue is making progress. Clients time out
@@ -58,7 +58,8 @@ class FairQueue[T]:
             self.callers[caller] = items
 
     def next_item_to_serve(self) -> tuple[str, T]:
-        """Return the caller that holds the least, and that caller's oldest item. The queue must not be empty."""
+        """Return the waiting caller that currently holds the smallest share of the resource, and that caller's oldest
+        item. The queue must not be empty."""
         caller = next((one for one in self.callers if one not in self._held), None)
         if caller is None:
             caller = min(self.callers, key=self._held.__getitem__)

@@ -9,7 +9,7 @@ import os
 from typing import NamedTuple
 
 COPY_FILE = "cluster.copy"
-"""The file that holds a backup copy of the small host files, in each folder of a server."""
+"""The file that holds a backup copy of the host's configuration, keys and state records, in each folder of a server."""
 MINIO_CONFIG_FILE = "minio-config.json"
 """The file that stores the settings made with `mc admin config` (`api.operator.minio.config.stored`)."""
 RETIRED_FILE = "credentials.retired"
@@ -38,7 +38,8 @@ class HostFile(NamedTuple):
 
     name: str
     is_needed: bool = False
-    """Whether the file must exist. No command deletes such a file, so a server restores it from the backup copy."""
+    """Whether the file must exist. No command deletes such a file, so if it is missing, a server restores it from the
+    backup copy."""
     in_setup: bool = False
     """Whether mirrors and backups include the file, so that a recovery restores it (`cluster.local.setup`)."""
     is_set_aside: bool = False

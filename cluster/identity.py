@@ -389,7 +389,8 @@ def write_credentials(path: Path, credentials: Credentials) -> None:
 def _has_loose_permissions(file: Path, bits: int) -> bool:
     """Return whether a file has any of the permission `bits`, although its owner could remove them.
 
-    A read-only file system, or a network share with fixed modes, therefore does not count. Raises OSError.
+    Returns False on a read-only file system, or a network share with fixed modes, where the owner cannot. Raises
+    OSError.
     """
     if not file.stat().st_mode & bits or is_read_only(file):
         return False

@@ -28,7 +28,8 @@ from cluster.config import FILE_NAME, Config
 from cluster.process import release_freed_memory, set_database_pages_locked
 
 TICK_S = 2
-"""How often an idle process wakes up. It must be below the 3 s after which a silent chunk daemon is suspect."""
+"""How often an idle process wakes up. It must be below 3 s, after which a chunk daemon that has not responded is
+suspected to be down."""
 
 IDLE_AFTER_S = 3.5
 """The time without activity after which a process is idle.
@@ -48,12 +49,12 @@ It is over a minute, so that every task with a one-minute period runs once while
 """
 
 AWAKE_AFTER_MIDNIGHT_S = 600.0
-"""How long processes keep using the data drives after midnight UTC. It covers several runs of the rarest task, the
-search for orphaned chunks."""
+"""How long after midnight UTC processes keep using the data drives instead of letting them spin down. It covers several
+runs of the rarest task, the search for orphaned chunks."""
 
 DRIFT_SHARE_MAX = 0.2
-"""The largest fraction by which a sleep is lengthened or shortened to align it with the wall clock. Periodic polls then
-align within three sleeps."""
+"""Periodic sleeps are aligned with the wall clock, so that polls wake up together. This is the largest fraction by
+which one sleep is lengthened or shortened, which aligns the polls within three sleeps."""
 
 
 @dataclass(slots=True)
@@ -91,7 +92,7 @@ async def wait_until_drives_in_use() -> None:
 
 
 def process_idle_since() -> float:
-    """Return the time of the last activity if the process is idle, and infinity otherwise."""
+    """Return the time of the last activity if the process is idle, and infinity if it is not idle."""
     return _process.active_at if _process.is_idle else math.inf
 
 

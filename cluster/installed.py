@@ -74,7 +74,8 @@ def _package_mtime(package: str) -> int | None:
 
 
 def install_import_version_guard(restart: Callable[[], NoReturn] | None) -> None:
-    """Install a hook that calls `restart`, in the importing thread, instead of any import that would mix versions.
+    """Install a hook that calls `restart`, in the importing thread, instead of any import that would mix modules of two
+    installed Trilith versions.
 
     Passing None removes the hook.
     """

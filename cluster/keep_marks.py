@@ -25,8 +25,8 @@ def set_no_erase_marker(disk: Path, cluster_id: str, slot: int) -> None:
 
 
 def clear_no_erase_markers(disk: Path, cluster_id: str, except_slots: Iterable[int] = ()) -> None:
-    """Remove the marker files that block erasing from a disk, for all clusters. Keep only the markers of this cluster's
-    members whose slot numbers are in `except_slots`.
+    """Remove the marker files that forbid erasing chunks from a disk, whichever cluster wrote them. Keep only the
+    markers of this cluster's members whose slot numbers are in `except_slots`.
 
     Raises OSError if a marker cannot be removed.
     """

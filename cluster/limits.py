@@ -17,11 +17,11 @@ CHUNK_BYTES = 8 * MIB
 """The largest size of a chunk. Objects are split at multiples of this size."""
 
 LARGE_DATABASE_BYTES_MIN, LARGE_DATABASE_INLINE_BYTES = GIB, 512
-"""The size from which a metadata database counts as large, and the largest object that it then stores inline.
+"""The size from which a metadata database counts as large, and the largest object that a large database stores inline.
 
-The database must also exceed a quarter of a member's memory. An inline object of this size needs no more space than the
-rows of a chunk. No feature level is needed, because every release reads chunks of any size, and `limits.inline_bytes`
-may differ between hosts anyway.
+To count as large, the database must also exceed a quarter of a member's memory. An inline object of this size needs no
+more space than the rows of a chunk. No feature level is needed, because every release reads chunks of any size, and
+`limits.inline_bytes` may differ between hosts anyway.
 """
 
 MAP_BYTES_MIN = 1024 * GIB
@@ -46,7 +46,8 @@ HOST_APIS_MAX = 64
 """The maximum number of API processes on one host."""
 
 HOST_DISKS_MAX = 64
-"""The maximum number of disks of a joining host. It leaves enough ports for five members and an invitation."""
+"""The maximum number of disks of a joining host. Each disk needs a port, and this limit leaves enough ports for five
+members and for inviting another host."""
 
 NODE_KEYS_MAX = 2000
 """The maximum number of keys in the node key registry, which has one for each process and each host.
@@ -55,7 +56,7 @@ The registry must fit into one command of 1 MiB.
 """
 
 SHARED_BYTES_MAX = 256 * KIB
-"""The maximum total size of the files that hosts share through the log: keys, settings and a certificate chain."""
+"""The maximum total size of the files that hosts share through the Raft log: keys, settings and a certificate chain."""
 
 UNIX_PATH_BYTES_MAX = 107
 """The maximum length of a Unix socket path. On Linux, sun_path has 108 bytes including the NUL (unix(7))."""
@@ -125,7 +126,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     journal_tail_bytes: int | None = None  # log kept for lagging members; None: derived from the database size
     journal_cache_bytes: int | None = None  # newest log entries cached in memory; older ones are read from disk
     direct_read_bytes_max: int = 1024 * GIB  # largest database that an API process reads directly, without RPC
-    # Size of all change feeds together, about five million changes; the largest feeds are trimmed.
+    # The size limit of all change feeds together, about five million changes. Above it, the largest feeds are trimmed.
     feed_bytes_max: int = GIB
     scan_rows_max: int = 10_000  # metadata rows that one read request may scan
     snapshot_bytes_per_s: int | None = None  # rate limit of database snapshots; None: as fast as commits allow
@@ -143,12 +144,12 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     disk_reserve_bytes: int = 256 * MIB  # a disk with less free space than this refuses new chunks
     # Replicas verified per day after a client read; each costs 200 bytes of memory.
     verified_after_read_max: int | None = None
-    # cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
+    # The cluster-wide rate limit of repair, which also applies to the re-encoding of existing objects.
     repair_bytes_per_s: int | None = None
 
     # Limits of uploads
     part_bytes_min: int = 5 * MIB  # smallest size of any part but the last (S3: multipart upload limits)
-    # Per upload: chunks that count as stored while the write of their last replica is still pending.
+    # The limit, per upload, on chunks that count as stored while the write of their last replica is still pending.
     upload_stragglers_max: int = 4
 
     def is_low_on_space(self, total_bytes: int, free_bytes: int) -> bool:
@@ -165,8 +166,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def is_disk_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
         """Return whether a chunk daemon's disk is so full that its garbage must be freed soon.
 
-        Becomes True when the free space falls to 5/4 of either threshold: that at which the disk cannot accept another
-        full chunk, or that at which members on the same disk refuse commands that need space.
+        This is the case when the free space falls to 5/4 of either of two thresholds. Below one, the disk cannot accept
+        another full chunk. Below the other, metadata members on the same disk refuse commands that need space.
         """
         free_bytes = free_bytes * 4 // 5
         return free_bytes < self.disk_reserve_bytes + CHUNK_BYTES or self.is_low_on_space(total_bytes, free_bytes)
@@ -191,8 +192,8 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     # How long a pack file is kept after compaction; a copy of the disk that is in progress may need it.
     compacted_pack_s: float = 86400.0
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    # The retention of unreferenced chunks while a disk is nearly full, instead of horizon_s. Writers renew the
-    # protection of their uncommitted chunks 4 times within this period.
+    # How long unreferenced chunks are kept while a disk is nearly full, instead of horizon_s. Writers renew the garbage
+    # collection protection of their uncommitted chunks 4 times within this period.
     horizon_full_s: float = 180.0
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
     lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, for testing; object locks use real days

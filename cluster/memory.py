@@ -43,7 +43,8 @@ _ROLES = {
 }
 
 _BYTES_PER_WEIGHT_MIN = 2 * MIB
-"""The minimum memory budget per unit of role weight. The buffers at their minimum sizes exceed a smaller budget."""
+"""The minimum memory budget per unit of role weight (the weights by which a host's processes divide its memory). A
+smaller budget could not hold the buffers even at their minimum sizes."""
 
 
 def idle_memory_bytes(roles: Iterable[str]) -> int:
@@ -117,7 +118,8 @@ class MemoryBudget:
         return size if size < MIB else None
 
     def can_allocate(self, size: int) -> bool:
-        """Return whether `size` more bytes fit under the memory limit right now. For rare work outside the budget."""
+        """Return whether `size` more bytes fit under the memory limit right now. For rare work that has no memory
+        reserved in the budget."""
         return self.limit is None or machine.unreclaimable_memory_bytes() + size + _KERNEL_BYTES <= self.limit
 
     def buffer_wait_timeout_s(self, usual_s: float) -> float:

@@ -34,7 +34,8 @@ class MirrorFolder(NamedTuple):
 
     @classmethod
     def new(cls, disk: Path, cluster_id: str, slot: int) -> Self:
-        """Return a new, uniquely named partial mirror folder. The folder is not created."""
+        """Return a new, uniquely named folder for a metadata mirror, with the `.partial` suffix that hides it from
+        readers. The folder is not created."""
         return cls(disk, cluster_id, slot, secrets.token_hex(8), is_partial=True)
 
     @property

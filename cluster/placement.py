@@ -21,7 +21,7 @@ from typing import Protocol
 from cluster.limits import MIB
 
 ONE_CACHE_BYTES_MIN = MIB
-"""The smallest chunk that only one disk keeps in its page cache. Smaller chunks are cached with every replica."""
+"""From this chunk size on, only one replica is kept in the page cache. For smaller chunks, every replica is cached."""
 
 _HASH_PERSONALIZATION = b"trilith place v1"
 _SCALE = 2.0**53
@@ -87,8 +87,8 @@ class Placement[D: Disk]:
     def order(self, chunk_id: bytes, among: Container[bytes] | None = None, per_drive: int = 1) -> list[D]:
         """Return the disks for a chunk, best first. The best disk of every zone comes before any zone's second disk.
 
-        The first `per_drive` disks of each drive come before its other disks. `among` restricts the result to those
-        ids.
+        Where several disks (chunk folders) share a physical drive, the first `per_drive` disks of each drive come
+        before its other disks. `among` restricts the result to those ids.
         """
         rounds = defaultdict[int, list[D]](list)
         seen: dict[str, int] = {}

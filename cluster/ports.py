@@ -88,8 +88,8 @@ def unmap_ipv4_address(address: tuple[Any, ...]) -> tuple[str, int]:
 
 
 def refuse_insecure_listen(node: ApiConfig, listen: str) -> None:
-    """Check that a listener would not let keys cross a network unencrypted. Raises Refused (InsecureListen)
-    otherwise."""
+    """Check that an HTTP listener would not let access keys cross a network unencrypted. Raises Refused
+    (InsecureListen) otherwise."""
     host, _ = parse_listen_address(listen)
     if node.tls_cert or node.insecure_listen or is_loopback(host):
         return
@@ -167,7 +167,8 @@ def listens_on_all_addresses(port: int) -> bool:
 
 
 class StartupListenSocket:
-    """An object port that listens from the very beginning of startup, until the first API process inherits its socket.
+    """A socket on the object port that listens from the very beginning of startup, until the first API process inherits
+    it.
 
     Meanwhile, connections wait in the socket's backlog. A health check that gives up after three refused connections
     therefore does not fail a start that takes a few seconds. `listen` is empty unless this process has the socket.

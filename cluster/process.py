@@ -195,7 +195,8 @@ def read_pid(file: Path) -> int | None:
         content = file.read_text()
         if " " not in content:  # older releases wrote the start time into the pid file itself
             pid, content = content.strip(), _start_time_file(file).read_text()
-            if content.split()[:1] != [pid]:  # the two files are being rewritten
+            # The pid file and its companion file disagree, because they are being rewritten.
+            if content.split()[:1] != [pid]:
                 return None
         words = content.split()
         number, since = map(int, words[:2])

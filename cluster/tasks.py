@@ -31,8 +31,9 @@ async def open_unwrapping_nursery() -> AsyncIterator[trio.Nursery]:
 async def open_first_error_nursery() -> AsyncIterator[trio.Nursery]:
     """Open a nursery that re-raises the first TrilithError of its block or tasks, instead of an exception group.
 
-    The group is raised unchanged if it contains other kinds of exceptions. An outside cancellation takes precedence,
-    because its scope would leave the errors in a group.
+    The group is raised unchanged if it contains other kinds of exceptions. If an enclosing scope is cancelled, the
+    cancellation is raised instead of the errors, because that scope would otherwise pass them on still wrapped in a
+    group.
     """
     try:
         async with trio.open_nursery() as nursery:

@@ -53,7 +53,8 @@ class PressureGauge:
         self._pressure = ResourcePressure()
 
     def read(self) -> ResourcePressure:
-        """Return the pressure in the last complete window. It is zero if the kernel has no scheduler statistics."""
+        """Return the CPU and memory pressure in the last complete measurement window. It is zero if the kernel has no
+        scheduler statistics."""
         now, last = time.monotonic(), self._last
         if (not last or now >= last[0] + WINDOW_S) and (times := _processor_times()):
             self._last = now, *times, resource.getrusage(resource.RUSAGE_SELF).ru_majflt

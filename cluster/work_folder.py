@@ -55,9 +55,9 @@ _PREFIX = "trilith-run-"
 class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     """A problem with a folder that the supervisor found, for display in the status.
 
-    `words` are the arguments of the command that fixes it. If `nodes` is set, the finding is the cause of their
-    failures. The status adds the consequences for clients, and then the `remedy`. `progress` marks a finding that needs
-    no operator. `failure` describes how the nodes' drive has failed, if it has.
+    `words` are the arguments of the command that fixes it. If `nodes` is set, the problem is the cause of those nodes'
+    failures. The status adds the consequences for clients, and then the `remedy`. `progress` marks an entry that only
+    reports progress and needs no operator. `failure` describes how the nodes' drive has failed, if it has.
     """
 
     severity: Literal["degraded", "advice"]
@@ -158,7 +158,8 @@ def _possible_host_users(folder: Path) -> Iterator[int]:
 
 
 def persistent_cluster_folder(folder: str) -> str:
-    """Return the persistent cluster folder behind a work folder. Any other folder is returned unchanged."""
+    """Return the persistent cluster folder of which a work folder is the temporary copy. Any other folder is returned
+    unchanged."""
     if is_work_folder(folder):
         with suppress(OSError):  # the host may have just stopped
             return os.readlink(Path(folder, HOME_LINK))
@@ -176,7 +177,8 @@ def has_running_supervisor(folder: Path) -> bool:
 
 
 def host_file_names(folder: Path) -> list[str]:
-    """Return the relative paths of the small host files that a cluster folder may contain. Raises OSError."""
+    """Return the relative paths of the host's configuration, key and state files that a cluster folder may contain.
+    Raises OSError."""
     with suppress(FileNotFoundError, NotADirectoryError), os.scandir(folder / "tls") as found:
         return [*TOP_LEVEL_FILES, *(f"tls/{one.name}" for one in found if not one.name.endswith((".new", ".lock")))]
     return [*TOP_LEVEL_FILES]

@@ -162,7 +162,7 @@ def _check_last_crash_and_run_member(config: Config, node: MemberConfig) -> int:
 
 def _create_member_files(snapshot: Path | None, config: Config, node: MemberConfig) -> None:
     made = Path(config.base, FILE_NAME)
-    if made.exists():  # `cluster.toml` gets this name only once the cluster has been created
+    if made.exists():  # the configuration file is renamed to `cluster.toml` only once the cluster has been created
         raise Refused(
             "ClusterExists",
             f"the cluster configured in {made} already has its members. If the files of {node.name} are lost: "

@@ -403,7 +403,8 @@ def require_endpoint(endpoint: str) -> str:
 def require_endpoints(text: str) -> list[str]:
     """Validate and split a comma-separated list of endpoints. Raises Refused (BadEndpoint) if it is invalid."""
     endpoints = [*dict.fromkeys(require_endpoint(one.strip()) for one in text.split(","))]
-    if len({urlsplit(one).scheme for one in endpoints}) > 1:  # a failover must not send the keys in clear text
+    # A failover from HTTPS to HTTP would send the keys in clear text.
+    if len({urlsplit(one).scheme for one in endpoints}) > 1:
         raise Refused("BadEndpoint", "all endpoints must begin with https://, or all with http://")
     return endpoints
 

@@ -240,7 +240,8 @@ class Client:
                 # close the connection.
                 if not http_status_of(error):
                     self.close()
-                # An earlier attempt of this request may have succeeded, and even caused this refusal.
+                # An earlier attempt of this request may have succeeded, and its effect may even be why the server
+                # refused this attempt.
                 if unknown is not None:
                     raise OutcomeUnknown(
                         error.code,
@@ -254,8 +255,8 @@ class Client:
         raise AssertionError("the last attempt must return or raise")
 
     def calibrate_signer(self) -> None:
-        """Send a harmless request to adapt signing to the server's clock and release, before a non-repeatable
-        request."""
+        """Send a harmless request to adapt signing to the server's clock and Trilith version. Call this before a
+        request that cannot be retried."""
         with suppress_refused("AccessDenied"):
             self.call("GET", "/buckets", query={"limit": "1"}).body()
 
@@ -562,7 +563,8 @@ def _send_body(
 
 
 def _has_early_response(connection: http.client.HTTPConnection) -> bool:
-    """Return whether the server has already responded. Always False with TLS, where data may be a session ticket."""
+    """Return whether the server has responded before the request was fully sent. Always False with TLS, where incoming
+    data may be a TLS session ticket and not a response."""
     if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
         return False
     if not hasattr(select, "poll"):  # Windows and some macOS builds lack poll

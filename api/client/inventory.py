@@ -1,4 +1,4 @@
-"""Reads the inventories of a bucket, and waits for a report."""
+"""Reads the S3 Inventory configurations of a bucket, and waits for an inventory report."""
 
 import time
 from collections.abc import Callable

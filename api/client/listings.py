@@ -29,8 +29,8 @@ def list_buckets(client: Client) -> Iterator[BucketEntry]:
 def list_object_pages(
     client: Client, name: Name, delimiter: str = "", *, checked: bool = False
 ) -> Iterator[ObjectPage]:
-    """Yield the listing pages of the objects under the prefix `name`. With `checked`, unreadable objects are
-    flagged."""
+    """Yield the listing pages of the objects under the prefix `name`. With `checked`, the server also flags the objects
+    whose data cannot be read."""
     headers = CHECK_CONTENT if checked else None
     return iter_pages(
         client, bucket_path(name.bucket) + "/objects", ObjectPage, _listing_query(name, delimiter), headers

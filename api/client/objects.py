@@ -217,8 +217,8 @@ def is_missing(client: Client, name: Name) -> bool:
 
 
 def stat(client: Client, name: Name, *, checked: bool = False) -> dict[str, Any]:
-    """Return an object's metadata, or the bucket's if the name has no key. `checked` also reports unreadable
-    content."""
+    """Return an object's metadata, or the bucket's if the name has no key. With `checked`, the server also reports
+    whether the object's data is unreadable."""
     if not name.key:
         return decode(client.call("GET", bucket_path(name.bucket)), dict[str, Any])
     query = {"metadata": "", **version_query(name)}

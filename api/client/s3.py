@@ -66,8 +66,8 @@ class S3Client(Client):
         return self.sign(method, target, headers), None
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
-        """Return a request's headers with a SigV4 signature. The idempotency key is renamed to the header of the AWS
-        SDKs."""
+        """Return a request's headers with a SigV4 signature. The idempotency key is sent in the header that the AWS
+        SDKs use for it."""
         sent = {name.lower(): value for name, value in headers.items()}
         for name in [name for name in sent if name.startswith(_QUOTED)]:
             sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))

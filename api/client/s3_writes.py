@@ -26,8 +26,8 @@ _RETENTION_MS_MIN = 60_000
 
 
 def why_original_headers_unsupported(client: S3Client, bucket: str) -> str:
-    """Return the reason why a Trilith target would refuse or ignore the `ORIGINAL` and `QUIET` headers from this
-    client.
+    """Return the reason why a Trilith target would refuse or ignore the `ORIGINAL` headers (which keep the source
+    version's attributes) and the `QUIET` header from this client.
 
     Returns the empty string if it accepts them.
     """
@@ -153,8 +153,8 @@ def strengthen_object_lock(
             client, path, version_query | {"legal-hold": ""}, write_legal_hold(hold=True), extra_headers
         )
     if new is not None and new != old:
-        # Send the bypass header only for a change from GOVERNANCE to COMPLIANCE. For other changes, it could shorten a
-        # retention that this key may not read.
+        # Send the header that bypasses GOVERNANCE retention only for a change from GOVERNANCE to COMPLIANCE. For other
+        # changes, the request could then shorten an existing retention that this access key is not allowed to read.
         current_retention = current.retention
         bypass = (
             current_retention is not None

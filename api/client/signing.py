@@ -17,7 +17,7 @@ SEND_SECRET_VARIABLE = "TRILITH_SEND_SECRET"  # noqa: S105 - a variable name, no
 
 
 class Signer:
-    """Signs REST requests with a client's keys, adapting to the server's clock and release."""
+    """Signs REST requests with a client's keys, adapting to the server's clock and Trilith version."""
 
     def __init__(self, access: ConnectionSettings) -> None:
         self._access = access
@@ -45,9 +45,11 @@ class Signer:
         return sent, key if content == "encrypted" else None
 
     def adapt_to_refused_signature(self, endpoint: str, refusal: Message) -> bool:
-        """Adjust the clock offset or the authentication scheme from a refusal's headers. Return whether to retry.
+        """Adjust the clock offset or the authentication scheme from the headers of a response that refused a signature.
+        Return whether to retry.
 
-        Raises Refused (EarlierRelease) if the server needs the secret key itself, and sending it would be unsafe.
+        Raises Refused (EarlierRelease) if the server is an old release that needs the secret key itself instead of a
+        signature, and sending the key would be unsafe.
         """
         if (server_time := refusal.get(SERVER_TIME, "")[:12]).isdecimal():
             self._clock_offset_s = int(server_time) - time.time()

@@ -12,7 +12,8 @@ _PLACEHOLDER = r"\$\{\w+(:?[-?][^}]*)?\}|\$\([A-Za-z][\w ./-]*\)|\{\{ ?[\w.].*\}
 
 
 def has_unexpanded_variable(text: str) -> bool:
-    """Return whether text contains an unexpanded shell, compose or template variable. `${account}` does not count."""
+    """Return whether text contains an unexpanded shell, Docker Compose or template variable. `${account}` does not
+    count."""
     return bool(re.search(_PLACEHOLDER, text.replace("${account}", "")))
 
 

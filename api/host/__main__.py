@@ -36,6 +36,7 @@ if __name__ == "__main__":
     with exit_on_error():
         given = HostSpec.decode(sys.argv[1])
         sys.orig_argv = portable_up_command(given)
-        # Only the spec may select the declaration file to apply, also after a re-exec.
+        # Only the `HostSpec`, not the environment, may select the `trilith apply` file, also after the process
+        # re-executes itself.
         os.environ.pop(APPLY_VARIABLE, None)
         run_host(given)

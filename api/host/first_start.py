@@ -94,7 +94,7 @@ def validate_root_key(found: Credentials, source: str) -> Credentials:
         )
     if ACCESS_KEY.fullmatch(found.account_id):
         return found
-    # Use the account id "root": the user's own id would not be valid in ACLs and headers.
+    # Use the account id "root": the root user's name may contain characters that are not valid in ACLs and headers.
     return Credentials(found.access_key, secret, "root")
 
 

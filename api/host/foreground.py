@@ -53,8 +53,8 @@ members, which takes two or three seconds.
 """
 
 MIRRORS_TIMEOUT_S = 30.0
-"""How long a host that is otherwise ready waits for the first metadata mirrors of its members. Allows for slow
-machines."""
+"""How long a host that is otherwise ready waits for its members to write their first mirrors (backup copies of the
+metadata database). Allows for slow machines."""
 
 type StartupStep = Callable[[Config, Endpoints], None]
 """A startup task that needs the running cluster, such as creating buckets.
@@ -117,7 +117,8 @@ class _HostAddress:
                 return
 
     def readiness_with_pending_address(self, found: NotReadyReasons | str | None) -> NotReadyReasons | str | None:
-        """Return the readiness result `found`, extended by an address change that the cluster has not stored yet.
+        """Return the readiness result `found`, with this host's address change added as a reason for not being ready if
+        the cluster has not stored that change yet.
 
         A host is not ready until the cluster has stored its address.
         """
@@ -416,5 +417,6 @@ def check_host_can_start(cluster_config: Config, config: Config) -> None:
             f"set its `host` in {FILE_NAME} to this host's name",
         )
     if config.api:
-        local_root_connection_settings(config, "http:")  # only checks that the root key can be read
+        # The result is unused; the call only checks that the root key can be read.
+        local_root_connection_settings(config, "http:")
         read_cluster_key(config.path(config.identity.cluster_key))

@@ -140,7 +140,7 @@ def _choose_node_addresses(
     """Choose the `listen` and `dial` addresses of a new node on the same host as the `neighbours`."""
     neighbour = neighbours[0]
     listen = parse_address(neighbour.listen, config.base)
-    # A single-machine cluster that was later opened to other hosts.
+    # This cluster was created for a single machine, and was later opened to other hosts.
     if _external_host(config, neighbour) and not routable_host_of(listen):
         return _choose_node_addresses(
             config, [msgspec.structs.replace(one, listen=one.dial or one.listen, dial="") for one in neighbours], name

@@ -21,7 +21,8 @@ _UNREGISTERED_MESSAGE = "disks and the default bucket are not registered yet"
 HOSTS_JOINING_MESSAGE = "not all hosts have joined yet; `trilith status` lists them"
 _FORK_MARKER = "has run on its own"
 _UNWRITABLE_CODES = ("DriveReadOnly", "DriveHangs")
-_SMALL_DATABASE_BYTES = 32 * MIB  # a mirror of this size takes a few seconds
+# Writing a mirror (backup copy) of a metadata database of this size takes a few seconds.
+_SMALL_DATABASE_BYTES = 32 * MIB
 _UNUSABLE_DISK_STATES = ("failed", "read_only", "new_disk")
 
 
@@ -61,8 +62,8 @@ def may_discover_more_nodes(facts: StatusJson, own: Collection[str]) -> bool:
 
 
 def should_wait_for_mirrors(facts: StatusJson, own: Collection[str]) -> bool:
-    """Return whether a member of this host is about to write its first metadata mirror, and its database is small
-    enough that the startup can wait for the mirror."""
+    """Return whether a member of this host is about to write its first mirror (a backup copy of the metadata database),
+    and its database is small enough that the startup can wait for the mirror."""
     small = (
         one for one in facts["members"] if one["name"] in own and one.get("database_bytes", 0) <= _SMALL_DATABASE_BYTES
     )
@@ -148,22 +149,23 @@ def _public_port_errors(facts: StatusJson, own: Collection[str]) -> dict[str, st
 
 
 def _serves_reads(disk: StatusJson) -> bool:
-    """Return whether a disk serves reads. A failed disk still serves the chunks that its daemon has found."""
+    """Return whether a disk serves reads. A disk that is marked as failed still serves the chunks that its daemon has
+    found on it."""
     has_chunks = disk["state"] != "failed" or disk.get("chunks") or disk.get("loading")
     return bool(disk["up"] and disk["state"] != "new_disk" and has_chunks)
 
 
 def _is_cluster_forming(facts: StatusJson) -> bool:
-    """Return whether the cluster has fewer disks than copies, as is normal until more hosts have joined the first
-    host."""
+    """Return whether the cluster has fewer disks than its number of replicas per chunk, as is normal until more hosts
+    have joined the first host."""
     return facts["leader"] is not None and len(facts["chunkds"]) < (facts.get("copies") or 0)
 
 
 def _is_waiting_for_hosts_to_join(facts: StatusJson) -> bool:
     """Return whether a host is joining, or is listed for `autojoin` and has not joined yet.
 
-    This is detected by a temporary (`passing`) status finding about hosts that has no `cause`. The only other temporary
-    finding about hosts is for a host that is down, and that one has a `cause`.
+    This is detected by an entry about hosts in the cluster status that is temporary (`passing`) and has no `cause`. The
+    only other temporary entry about hosts is for a host that is down, and it has a `cause`.
     """
     findings = facts.get("findings", ())
     return any(one["subject"] == "hosts" and one.get("passing") and not one.get("cause") for one in findings)

@@ -79,7 +79,7 @@ def open_folders(spec: HostSpec, create: Callable[[FolderSet], object] | None = 
     If the folders contain no cluster, `create` creates one, by default from the spec. Raises Refused if a folder must
     not be used, and Unavailable (DriveHangs) if a needed drive hangs.
     """
-    # A server's paths are not resolved, because a drive may hang.
+    # The folder paths of `trilith server` are not resolved, because that would access the drives, and a drive may hang.
     paths = spec.folders if spec.is_server else [spec.folder.resolve()]
     with FolderSet(paths, is_server=spec.is_server, check=partial(_require_startable_folder, spec)) as folders:
         folders.open(
@@ -102,15 +102,16 @@ def apply_declarations_at_start(file: str, config: Config, endpoints: Endpoints)
 def _require_startable_folder(spec: HostSpec, folder: Path) -> None:
     """Check that a host may start from this folder.
 
-    Raises Refused if root, another start or an unfinished recovery has left the folder unusable, or if the folder is a
-    copy whose paths still lead to the original's drives.
+    Raises Refused if the folder is unusable because of a run as root, another start or an unfinished recovery, or if
+    the folder is a copy whose configured paths still lead to the original's drives.
     """
     refuse_root_owned_files(folder)
     refuse_if_autojoin_waiting(folder)
     refuse_unfinished_recovery(folder)
     with suppress_refused("BadConfig"):
         config = load(folder / FILE_NAME)
-        # A single-machine server corrects its paths automatically.
+        # A single-machine server skips the check for a copied folder, because it corrects the paths in its
+        # configuration automatically.
         if not spec.is_server or is_reachable_by_other_hosts(config):
             refuse_copied_folder(config)
         if not spec.is_server and has_server_folder_moved(config):
@@ -178,7 +179,8 @@ def _run_nodes_once(
     config = local_nodes_only(cluster_config)
     os.environ[EXTRAS_VARIABLE] = "1" if follows_load and len(config.api) == 1 else ""
     refuse_unfinished_takeover(cluster_config)
-    # Start no steward during a takeover from MinIO: it would expire objects, which a repeated import would miss.
+    # Start no steward while this cluster takes over MinIO's data: the steward would expire objects, and a repeated
+    # import would then find them missing.
     if cluster_config.is_minio_takeover_unfinished:
         config = replace(config, steward=())
     if advice := address_change_advice(cluster_config):

@@ -120,7 +120,8 @@ class ChangePublisher:
             )
             raise OutcomeUnknown("NotApplied", message)
         self.report_late_hosts()
-        if restarts is None or self._is_deferred:  # without a leader, a restarted process does not serve
+        # Do not wait for restarts without a leader, because a restarted process could not serve.
+        if restarts is None or self._is_deferred:
             print_message(
                 "the change may not be in use yet; `trilith status` lists the processes that still have to restart"
             )

@@ -30,7 +30,7 @@ class HostSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     folders: tuple[Path, ...]
     layout: Literal["up", "server"] = "up"
 
-    # The options below may differ at each start of the host.
+    # Unlike the options above, the options below may differ at each start of the host.
     listen: str | None = None
     port: int | None = None
     admin_listen: str | None = None

@@ -1,7 +1,7 @@
 """Answers on the port of a host that cannot serve yet: the liveness check succeeds, and all other requests get 503.
 
-The 503 response states the reason. `trilith autojoin` uses this until the host has a cluster, and a takeover uses it
-during the import.
+The 503 response states the reason. `trilith autojoin` uses this until the host has a cluster, and a takeover of MinIO's
+drives uses it while their data is imported.
 """
 
 import socket

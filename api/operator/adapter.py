@@ -173,7 +173,8 @@ class AdaptedQuart(QuartTrio):
     url_rule_class = _ExactRule  # type: ignore[assignment]  # _ExactRule accepts the same keywords
     # Use Quart's method, because QuartTrio's override catches exception groups that contain Cancelled.
     full_dispatch_request = quart.Quart.full_dispatch_request
-    # Use Quart's method, because QuartTrio's override handles one error of an exception group and drops the others.
+    # Use Quart's method, because QuartTrio's override handles only one error of an exception group and drops the
+    # others.
     handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]
 
     def __init__(self) -> None:

@@ -34,7 +34,7 @@ def edges_blueprint(
     listener: Callable[[], ObjectPortListener],
     status: Callable[[], Awaitable[StatusFacts]],
 ) -> Blueprint:
-    """Return the routes that list, register and remove edges."""
+    """Return the routes that list, register and remove edge caches."""
     blueprint = Blueprint("edges", __name__)
 
     @blueprint.get("/edges")
@@ -51,8 +51,8 @@ def edges_blueprint(
         call, body = begin_request("admin:AddEdge"), await read_body(NewEdge, config.limits)
         call.notes.resource = f"/edges/{body.name}"
         token = await new_token(body)
-        # This commit has no idempotency key: a retried request generates a different secret, so it must not receive the
-        # result of the first attempt.
+        # This commit has no idempotency key: a retried request generates a different secret for the edge cache, so it
+        # must not receive the result of the first attempt.
         await commit(meta, AddEdge(token.name, hash_secret(token.secret)), call)
         return jsonify(EdgeAdded(token.name, token.to_text(), token.origins)), 201, NO_STORE
 

@@ -36,7 +36,8 @@ MEASURED_S_MIN = 6 * 3600
 upload says nothing about the following days."""
 
 FORECAST_S_MAX = 1000 * 86400
-"""The longest time for which a full drive is forecast. Over a longer time, log files alone would fill any drive."""
+"""The longest time ahead for which the status forecasts that a drive will be full. Over a longer time, log files alone
+would fill any drive."""
 
 
 class UsageSample(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ from cluster.volumes import Capacity
 from metaraft.protocol.messages import CatchUp, MirrorStatus
 
 type Severity = Literal["unavailable", "degraded", "unknown", "advice", "fact"]
-"""The severities of findings, worst first.
+"""The severities of findings (the entries of the status report), worst first.
 
 `unknown` means that a section of the status could not be read, and makes the cluster state `degraded`. `advice` does
 not affect the state. A `fact` is informational and needs no action.
@@ -54,12 +54,12 @@ class Finding(msgspec.Struct, frozen=True):
 
     @property
     def is_problem(self) -> bool:
-        """Whether this finding prevents the cluster state from being `ok`."""
+        """Whether this entry of the status report prevents the cluster state from being `ok`."""
         return self.severity not in ("advice", "fact")
 
     @property
     def text_with_command(self) -> str:
-        """The text of the finding, followed by the suggested command if there is one."""
+        """The text of this status entry, followed by the suggested command if there is one."""
         return f"{self.text}; run `{self.command}`{self.host and ' on '}{self.host}" if self.command else self.text
 
 
@@ -441,11 +441,12 @@ class LifecycleFacts(msgspec.Struct):
 
 
 class EncryptionFacts(msgspec.Struct):
-    """The number of named `keys`, and of the object versions and uploads that are `encrypted` with them.
+    """The number of named encryption `keys` (KMS keys), and of the object versions and uploads that are `encrypted`
+    with them.
 
-    Of the encrypted items, `outdated` still have to be rewrapped after a key rotation. `unreadable` counts other items,
-    whose key was removed. `problems` maps the name of a key to the reason why the responding process cannot use it.
-    `cluster_key_on_data_drive` refers to the host of that process.
+    Of the encrypted items, `outdated` still need their own keys re-encrypted after a key rotation. `unreadable` counts
+    other items, whose named key was removed. `problems` maps the name of a key to the reason why the responding process
+    cannot use it. `cluster_key_on_data_drive` refers to the host of that process.
     """
 
     keys: int
@@ -690,7 +691,7 @@ class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes a key."""
+    """The body of a request that changes an access key."""
 
     active: bool | None = None
     expires: str | msgspec.UnsetType | None = msgspec.UNSET

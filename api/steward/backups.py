@@ -31,9 +31,9 @@ POLL_S = 5.0
 
 DELAY_AFTER_FAILURE_S = 20.0
 DELAY_WITHOUT_FOLDER_S = 120.0
-"""How long a host that lacks the destination folder leaves a due backup to the other hosts. The shorter
-`DELAY_AFTER_FAILURE_S` applies to a host whose last run failed, and to the host of the last successful run, which then
-reports the missing folder."""
+"""How long a host that lacks the backup's destination folder waits before it starts a due backup, so that another host
+can start it first. The shorter `DELAY_AFTER_FAILURE_S` applies to a host whose last run failed, and to the host of the
+last successful run, which then reports the missing folder."""
 
 MAINTENANCE_RETRY_S = 120.0
 """The initial delay before a failed cleanup of a backup destination (removing old runs, locking files) is retried. The
@@ -51,7 +51,7 @@ class ScheduledBackups:
         self._meta = MetaCalls(meta, config.timings)
         self._nursery = nursery
         self._busy: set[str] = set()
-        # Destination -> time of the last attempt to remove old backups and lock files there.
+        # For each backup destination, the time of the last attempt to remove its old backups and to lock its files.
         self._upkeep_ms: dict[str, int] = {}
         self._threads = trio.CapacityLimiter(DESTINATIONS_MAX)
 

@@ -50,7 +50,8 @@ class SnapshotMaintenance:
         return until - trio.current_time()
 
     async def _maintain_bucket(self, bucket: str, epoch: int) -> bool:
-        """Commit one snapshot maintenance command for a bucket, and return whether the bucket has more to free."""
+        """Commit one snapshot maintenance command for a bucket, and return whether the bucket has more expired versions
+        to free."""
         with suppress_refused("NoSuchBucket"):
             async with throttled(SLEEP_PER_COMMAND):
                 return (await self._meta.commit(MaintainSnapshots(bucket, epoch))).more

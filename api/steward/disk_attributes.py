@@ -54,7 +54,8 @@ def drive_label_changes(disks: Collection[Disk], drives: Mapping[bytes, str]) ->
     if len(drives) < len(disks):  # keep the drive labels, so that no chunk moves merely because a disk is down
         return []
     groups = group_by(disks, lambda disk: (disk.zone, drives[disk.disk_id] or disk.disk_id)).values()
-    # Labels are needed only if a zone has several drives; otherwise the zones already separate the drives.
+    # Disks need drive labels only if a zone has several drives. Otherwise, placing replicas in different zones already
+    # puts them on different drives.
     has_choice = len(groups) > len({disk.zone for disk in disks})
     changes = []
     for group in groups:

@@ -1,7 +1,8 @@
 """Measures, for the status, the garbage that is due for deletion but not yet deleted.
 
-Garbage is due once the horizon has passed it and no backup holds it. The figures are sent with the steward's report on
-its workers, so they need no metadata command. A new steward measures the age from its own first round.
+Garbage is due once it is older than the garbage collection horizon and no backup retains it. The figures are sent with
+the steward's report on its workers, so they need no metadata command. A new steward measures the age of the backlog
+from its own first round of garbage collection.
 """
 
 import math
@@ -37,7 +38,7 @@ class GarbageBacklog:
         self._state = GarbageCollectionBacklog()
         self._due: list[tuple[int, float]] = []  # (revision, time since which the garbage below it has been due)
         self._removed = 0
-        self._progress = deque[tuple[float, int]]()  # (time, value of `_removed` at that time)
+        self._progress = deque[tuple[float, int]]()  # samples of (time, value of `_removed` at that time)
         self._count_at = -math.inf
 
     def record_garbage_due_before(self, revision: int) -> None:

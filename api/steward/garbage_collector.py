@@ -108,7 +108,8 @@ class GarbageCollector:
 
     async def step_while_paused(self) -> None:
         """While garbage collection is paused, send the chunk daemons the current horizon (the revision below which
-        garbage may be deleted), so that they can forget old acknowledgements and their memory does not grow."""
+        garbage may be deleted), so that they can forget at which older revisions they acknowledged chunks, and their
+        memory does not grow."""
         if (horizon := self._horizon.horizon_revision_at(self._meta.client.state_time_ms)) > self._sent_in_pause:
             self._sent_in_pause = horizon
             await send_gc_horizon_to_daemons(self._nodes.responding_daemons(), horizon, self._meta.deadline())
@@ -139,8 +140,8 @@ class GarbageCollector:
         writes to the Raft log.
 
         An idle steward needs one round after activity, one when the garbage of that activity is old enough to delete,
-        and one every `horizon_s` for orphans and abandoned uploads. All of these wait while the steward sleeps, unless
-        a disk needs free space.
+        and one every `horizon_s` for orphaned replicas and abandoned uploads. All of these rounds are postponed while
+        the steward sleeps, unless a disk needs free space.
         """
         if is_avoiding_drive_access() and not self._horizon.nearly_full:
             return False
@@ -184,8 +185,9 @@ class GarbageCollector:
         throttle = Throttle(round_s := self._round_period_s())
         with trio.move_on_after(round_s):
             round_.start("dereference", partial(self._abort_uploads_and_release_references, round_), throttle)
-            # Release references before marking garbage. Marking raises the revision, so the next revision that is
-            # sampled for the garbage collection horizon is newer than the released references.
+            # Release the chunk references of deleted objects before marking garbage. Marking raises the revision, so
+            # the next revision that is sampled for the garbage collection horizon is newer than the released
+            # references.
             with trio.move_on_after(round_s / 4):
                 await round_.wait_until(lambda: "dereference" not in round_.running)
             round_.start("horizon", partial(self._advance_horizon, round_, queues), throttle)
@@ -245,12 +247,13 @@ class GarbageCollector:
         """Choose the next horizon (the revision below which garbage may be deleted), and start the tasks that depend on
         it.
 
-        The horizon stored in the metadata is as valid as one from the samples. A new steward uses the stored horizon to
-        continue the work of the previous steward.
+        The horizon stored in the metadata is as valid as one computed from this steward's samples of the newest
+        revision. A new steward uses the stored horizon to continue the work of the previous steward.
         """
         space = await self._nodes.space.read(since=trio.current_time())
         horizon = max(space.horizon, self._horizon.horizon_revision_at(self._meta.client.state_time_ms))
-        # A backup that starts later cannot retain garbage below this garbage collection horizon.
+        # A backup that starts later cannot keep garbage that is older than this garbage collection horizon from being
+        # deleted.
         due = min([horizon, *await self._revisions_retained_by_backups()])
         if self._marked_to is None:
             self._marked_to = min(space.horizon, due)
@@ -260,7 +263,8 @@ class GarbageCollector:
         idle = [node for node in self._nodes.responding_daemons() if node.disk_id not in round_.running]
         round_.start("send", lambda _: send_gc_horizon_to_daemons(idle, space.horizon, self._meta.deadline()), throttle)
         round_.start("count", lambda _: self._count_garbage_backlog(), throttle)
-        if "mark" in round_.running:  # marking may take hours; raise the horizon anyway, or the daemons' memory grows
+        # Marking garbage may take hours; send the daemons the newer horizon anyway, or their memory grows.
+        if "mark" in round_.running:
             await self._meta.commit(MarkGarbage(horizon, 1, mark_garbage_cursor(horizon), round_.epoch))
         round_.start("mark", partial(self._mark_new_garbage, round_, queues, horizon, due), throttle)
 
@@ -268,8 +272,8 @@ class GarbageCollector:
         await self._backlog.count_due_garbage(sorted(self._registered & self._skipped.cursors.keys()))
 
     async def _revisions_retained_by_backups(self) -> list[int]:
-        """Return for each running full backup the revision from which it keeps garbage from being deleted. Fail the
-        backups that retain garbage while a disk is nearly full."""
+        """Return for each running full backup the revision from which it keeps garbage from being deleted. While a disk
+        is nearly full, mark the backups that retain garbage as failed."""
         found, holds = await self._meta.read_or_default(ListBackups(), BackupsFound()), []
         full = next((node.name for node in self._nodes.status() if node.nearly_full), None)
         message = (
@@ -292,12 +296,14 @@ class GarbageCollector:
         self, round_: GarbageRound, queues: DeletionQueues, horizon: int, due: int, throttle: Throttle
     ) -> None:
         """Raise the garbage collection horizon, and mark the unreferenced chunks that have become old enough as
-        garbage. Also start marking the garbage again that could not be deleted earlier."""
+        garbage. Also start another pass over the garbage that could not be deleted earlier, to queue it for deletion
+        again."""
         marked_to = self._marked_to or 0
         await self._maybe_schedule_marking_all_garbage(marked_to)
         skipped = {} if "mark again" in round_.running else self._pop_skipped_garbage_cursors(queues)
         cursor = await self._mark_garbage_page(round_, queues, horizon, mark_garbage_cursor(marked_to), throttle)
-        # Start only after the first page of new garbage is marked, so that the retried deletions use the new horizon.
+        # Retry the skipped garbage only after the first page of new garbage is marked, so that the retried deletions
+        # use the new garbage collection horizon.
         if skipped:
             round_.start(
                 "mark again", partial(self._mark_skipped_garbage, round_, queues, skipped, marked_to), throttle
@@ -316,8 +322,9 @@ class GarbageCollector:
                 self._skipped.record_undeleted_garbage(ALL_DISKS, b"")
 
     def _pop_skipped_garbage_cursors(self, queues: DeletionQueues) -> dict[bytes, bytes]:
-        """Remove and return, by disk id, the positions from which to mark garbage again that could not be deleted
-        earlier and can be now. The garbage of a removed disk is included, because marking alone frees it."""
+        """Remove and return, by disk id, the cursors of the garbage listing at which garbage was skipped because it
+        could not be deleted, if it can be deleted now. Marking resumes from these cursors. The garbage of a removed
+        disk is included, because marking it in the metadata is enough to free it."""
         cursors = self._skipped.cursors
         return {disk_id: cursors.pop(disk_id) for disk_id in cursors.keys() - self._unusable_disks(queues)}
 

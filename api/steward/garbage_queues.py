@@ -1,8 +1,8 @@
-"""Deletes marked garbage through one bounded queue per disk, and removes the deleted replicas from their rows.
+"""Deletes marked garbage through one bounded queue per disk, and removes the deleted replicas from their metadata rows.
 
-A replica keeps the horizon of the `MarkGarbage` that returned it, both in the call to the daemon and in `DropGarbage`.
-The chunk may be referenced again while the replica waits, so a later horizon would not be safe
-(`api.steward.garbage_collector`).
+Each queued replica keeps the garbage collection horizon of the `MarkGarbage` command that returned it, and that horizon
+is used both in the call to the daemon and in `DropGarbage`. The chunk may be referenced again while the replica waits,
+so a later horizon would not be safe (`api.steward.garbage_collector`).
 """
 
 from collections import defaultdict
@@ -31,7 +31,8 @@ DELETED_PER_CALL = 100
 """Number of replicas deleted in one call to a daemon. That takes about two seconds for files on a spinning disk."""
 
 QUEUED_MIN = 300
-"""More garbage is marked once a disk's deletion queue is shorter than this, which is enough for a few calls."""
+"""When a disk's deletion queue has fewer replicas than this, the garbage collector marks more garbage to refill it.
+This many are enough for a few calls to the disk's daemon."""
 
 QUEUED_MAX = 3000
 """Maximum number of replicas in the deletion queue of one disk (about 1 MB of memory)."""
@@ -43,7 +44,8 @@ CONCURRENT_DROPS_MAX = 50
 """Number of concurrent `DropHolder` commands, which replace `DropGarbage` below feature level 4."""
 
 ALL_DISKS = b""
-"""A placeholder disk id in `SkippedGarbage`, for garbage that must be marked again regardless of which disks are up."""
+"""A placeholder disk id in `SkippedGarbage`, for skipped garbage that a later round must mark for deletion again
+regardless of which disks are up."""
 
 _log = get_logger("steward")
 
@@ -59,17 +61,21 @@ class MarkedGarbagePage(NamedTuple):
 
 
 class SkippedGarbage:
-    """Remembers where marking must restart for replicas that were marked as garbage but not deleted.
+    """Remembers where in the garbage listing a later pass must resume, for replicas that were marked as garbage but not
+    deleted.
 
-    `failed` has the disks that get no more calls in this period, and `errors` has the last error code of each disk.
+    `failed` has the disks that get no more deletion calls in this period of garbage collection, and `errors` has the
+    last error code of each disk.
     """
 
     def __init__(self) -> None:
-        self.cursors: dict[bytes, bytes] = {}  # disk id -> cursor at which marking restarts
+        # Disk id -> cursor in the garbage listing from which to retry its undeleted garbage.
+        self.cursors: dict[bytes, bytes] = {}
         self.failed: set[bytes] = set()
         self.errors: dict[bytes, str] = {}
         self._revision = 0
-        # For deletions that a daemon refused: (cursor, newest revision at the first refusal).
+        # For garbage that a daemon refused to delete: (cursor in the garbage listing, newest revision at the first
+        # refusal).
         self._kept: tuple[bytes, int] | None = None
 
     def record_undeleted_garbage(self, disk_id: bytes, cursor: bytes) -> None:
@@ -77,8 +83,8 @@ class SkippedGarbage:
         self.cursors[disk_id] = min(cursor, self.cursors.get(disk_id, cursor))
 
     def record_refused_deletion(self, cursor: bytes) -> None:
-        """Record that a daemon refused to delete garbage after this cursor. It may keep refusing until the horizon has
-        passed the current revision."""
+        """Record that a daemon refused to delete garbage after this cursor of the garbage listing. It may keep refusing
+        until the garbage collection horizon has passed the current revision."""
         first, revision = self._kept or (cursor, self._revision)
         self._kept = min(first, cursor), revision
 
@@ -111,7 +117,7 @@ class DeletionQueues:
         self._skipped = skipped
         self._backlog = backlog
         self._queues = defaultdict[bytes, dict[_Row, MarkedGarbagePage]](dict)
-        # (horizon, row) -> disks that have deleted the chunk.
+        # The disks that have deleted each chunk, keyed by (garbage collection horizon, chunk row).
         self._deleted: dict[tuple[int, _Row], tuple[bytes, ...]] = {}
 
     def usable_daemons(self) -> dict[bytes, ChunkClient]:
@@ -137,8 +143,8 @@ class DeletionQueues:
         return named
 
     def needs_more_garbage(self, disks: set[bytes]) -> bool:
-        """Return whether to mark the next page of garbage, after a page that listed these disks. The disk with the
-        shortest queue decides."""
+        """Return whether the deletion queues need the next page of garbage to be marked, after a page that listed these
+        disks. Among these disks, the one with the shortest queue decides."""
         shortest = min((len(self._queues[disk_id]) for disk_id in disks), default=0)
         return shortest < QUEUED_MIN and len(self._deleted) < QUEUED_MAX
 
@@ -190,8 +196,8 @@ class DeletionQueues:
         record_error(error, node.name)
 
     async def _drop_deleted_replicas(self, _throttle: Throttle) -> None:
-        """Remove the deleted replicas from their chunks' metadata rows. This task does not pause, because the pauses of
-        marking already account for its work."""
+        """Remove the deleted replicas from their chunks' metadata rows. This task is not throttled, because the pauses
+        of the task that marks garbage already account for this work."""
         by_horizon = defaultdict[int, list[GarbageChunk]](list)
         for (horizon, row), disks in self._deleted.items():
             by_horizon[horizon].append(GarbageChunk(*row, disks))
@@ -221,7 +227,8 @@ def next_deletion_batch(queue: dict[_Row, MarkedGarbagePage]) -> tuple[int, list
 
 async def send_gc_horizon_to_daemons(nodes: list[ChunkClient], horizon: int, deadline: float) -> None:
     """Send the chunk daemons the garbage collection horizon (the revision below which garbage may be deleted), so that
-    they can forget old acknowledgements (`chunkd.store.seen_revisions`). Deletes nothing, and does not raise."""
+    they can forget at which older revisions they acknowledged chunks (`chunkd.store.seen_revisions`). Deletes nothing,
+    and does not raise."""
 
     async def send(node: ChunkClient) -> None:
         with suppress(TrilithError):  # a daemon that misses this garbage collection horizon gets the next one

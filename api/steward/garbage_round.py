@@ -13,8 +13,8 @@ from cluster.errors import TrilithError
 class GarbageRoundCounts(msgspec.Struct):
     """Counts the work of one garbage collection round.
 
-    Replicas count as `deleted`, as `kept` because they were put or renewed too recently, or as `waiting` for a daemon
-    that is down, has failed or is slow.
+    Replicas count as `deleted`, as `kept` because a writer stored or reused them too recently, or as `waiting` for a
+    daemon that is down, has failed or is slow.
     """
 
     uploads: int = 0

@@ -61,8 +61,8 @@ class Horizon:
         return self._full_since_ms is not None
 
     def add_revision_sample(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
-        """Add a sample of the newest revision. State times are estimates, so a time earlier than the last sample's is
-        raised to match it."""
+        """Add a sample of the newest revision. Its time is only an estimate of the state machine's clock, so a time
+        earlier than the last sample's is raised to match it."""
         if self._samples:
             state_time_ms = max(state_time_ms, self._samples[-1][0])
         if not nearly_full:

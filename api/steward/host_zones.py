@@ -72,10 +72,11 @@ def disks_with_merged_zones(disks: Collection[Disk]) -> list[Disk]:
 
 
 def merge_would_stop_writes(schemes: Iterable[Scheme], disks: Collection[Disk], merged: Iterable[Disk]) -> bool:
-    """Return whether merging the zones would leave too few disks to write one of the schemes in full, either
-    immediately or once the cluster has three zones. Does no I/O."""
+    """Return whether merging the zones would leave too few disks to write all replicas or fragments of one of the
+    redundancy schemes, either immediately or once the cluster has three zones. Does no I/O."""
     after = [*({disk.disk_id: disk for disk in (*disks, *merged)}).values()]
     coming = [Disk(bytes([n]), "", f" {n}", 1) for n in range(ZONES_MIN - Zones.from_disks(after).count)]
-    # Plain replicas outside a storage class need no check: they can be written as long as two zones accept them.
+    # Replicated data outside a storage class needs no check before zones are merged: it can be written as long as two
+    # zones accept replicas.
     demanding = [scheme for scheme in schemes if scheme.pool or isinstance(scheme, ErasureCoded)]
     return describe_new_disk_shortage(demanding, disks, [*after, *coming]) is not None

@@ -33,8 +33,8 @@ _log = get_logger("steward")
 
 
 class JobBatchRunner:
-    """Executes the batches of jobs. Use an instance only briefly, because it does not detect that the root key is
-    replaced."""
+    """Executes the batches of restore, clone and rename jobs. Use an instance only briefly, because it does not detect
+    that the root key is replaced."""
 
     def __init__(self, config: Config, meta: AccessMetadata, sealer: Sealer, readability: ReadabilityChecker) -> None:
         self._readability = readability
@@ -100,9 +100,10 @@ class JobBatchRunner:
         return acting, await batches.plan_batch(job.scope, job.base, after, acting)
 
     async def _plan_batch_ahead(self, job: BucketJob, after: str) -> None:
-        """Plan the next batch while the members apply the current one. Its commit checks that the permissions and keys
-        are unchanged."""
-        # After an error, the next batch is planned again before its commit, which reports the error.
+        """Plan the job's next batch while the Raft members apply the current one. The commit of the planned batch
+        checks that the permissions and keys have not changed in the meantime."""
+        # After an error, the job's next batch is planned again before it is committed, and that second planning reports
+        # the error.
         with suppress(TrilithError):
             self._planned_ahead[job.job_id, after] = await self._plan_batch(job, after)
 

@@ -32,13 +32,13 @@ retries at the same interval."""
 IDLE_RENEW_INTERVAL_S = 300.0
 """How often an idle steward renews its extended lease: a third of the longest extension (`STEWARD_REST_MS_MAX`).
 
-The only steward of a cluster renews just at midnight while it is idle, so a power failure loses the state time that has
-passed since the last command.
+If a cluster has only one steward, it renews only at midnight while it is idle. The state machine's clock advances only
+with commands, so a power failure then loses the time that has passed on that clock since the last command.
 """
 
 REST_AFTER_S = 12.0
 """How long after its last activity a steward switches to an extended lease and rare renewals. By then the other
-stewards are idle too, and the share of a failed steward has expired."""
+stewards are idle too, and a failed steward's assignment of background work has expired."""
 
 MIDNIGHT_MARGIN_S = 1.0
 """An idle steward also renews its lease this long after each midnight. The margin is needed because the steward only
@@ -86,8 +86,8 @@ class StewardLease:
         self._last_logged_code = ""
 
     async def hold(self, work: Work, share_workers: ShareWorkers | None = None) -> None:
-        """Run `work(epoch)` while this process holds the lease, and the `share_workers` of each share that it is
-        granted, until cancelled.
+        """Run `work(epoch)` while this process holds the lease, and run the `share_workers` for each share of the
+        background work that it is assigned, until cancelled.
 
         Without `share_workers`, the process requests no share, like a steward of an earlier release. The work is
         cancelled when the lease is lost. If `work` detects the loss first, it returns.
@@ -127,8 +127,8 @@ class StewardLease:
         return STEWARD_REST_MS_MAX if trio.current_time() >= process_idle_since() + REST_AFTER_S else 0
 
     async def _wait_until_renewal_due(self, *, may_doze: bool) -> None:
-        # Commit a renewal just after midnight: restores from an archive expire at midnight, and readers see only the
-        # time of the last command.
+        # Commit a lease renewal just after midnight: restored copies of archived objects expire at midnight, and
+        # readers take the current time from the last committed command.
         day_s, now_s = self._timings.lifecycle_day_s, self._meta.client.state_time_ms / 1000
         after_midnight = trio.current_time() + (MIDNIGHT_MARGIN_S - now_s) % day_s
         with trio.move_on_after(RENEW_INTERVAL_S):
@@ -177,7 +177,7 @@ class StewardLease:
         _log.warning("lease_lost", epoch=run.epoch)
         self._leading = None
 
-    # ---- the share of the slices
+    # ---- this steward's share of the background work
 
     def _update_share_work(
         self, nursery: trio.Nursery, run: _WorkUnderEpoch | None, granted: ShareGranted, make: ShareWorkers

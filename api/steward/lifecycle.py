@@ -48,7 +48,7 @@ EXPIRIES_PER_COMMAND = 100
 SLEEP_PER_COMMAND = 0.4
 """The pause after a lifecycle command, as a multiple of its duration.
 
-It is shorter than for other workers, because most of a command's time is the wait for the log, which costs clients
+It is shorter than for other workers, because most of a command's time is the wait for the Raft log, which costs clients
 nothing. A steward with only part of the work pauses longer, so that all stewards together have few commands waiting.
 """
 
@@ -97,10 +97,11 @@ class Expiration:
         return until - trio.current_time()
 
     async def run_due_scans(self, held: int | Share, until: float = math.inf) -> None:
-        """Advance the lifecycle scans that are due, until they are complete or divided into ranges, or the time `until`
-        is reached.
+        """Advance the lifecycle scans that are due, until they are complete or divided into key ranges for the
+        stewards, or the time `until` is reached.
 
-        `held` is the epoch of the lease, or a share. Raises the errors of the metadata client.
+        `held` is the epoch of the steward's lease, or its assigned share of the background work. Raises the errors of
+        the metadata client.
         """
         found = await list_due_lifecycle_scans(self._meta, self._cache.day_ms)
         first, daily = deque[_LifecycleScanPosition](), deque[_LifecycleScanPosition]()
@@ -177,8 +178,8 @@ def _ranges_in_share(share: Share, bucket: Bucket, scan: LifecycleScan) -> Itera
 
 
 def _split_expiries_into_batches(expiries: Iterable[Expiry]) -> Iterator[list[Expiry]]:
-    """Split expirations into one batch per command. Yields at least one batch, because the last command stores the
-    cursor."""
+    """Split lifecycle expirations into one batch per metadata command. Yields at least one batch, even if nothing
+    expires, because the last command stores the scan's cursor."""
     batch: list[Expiry] = []
     size = 0
     for expiry in expiries:

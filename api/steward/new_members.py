@@ -1,7 +1,9 @@
-"""Creates and starts a member that a command on another host has added with an address of this host.
+"""Creates and starts a Raft member that a command on another host has added to the cluster with an address of this
+host.
 
 Every steward does this for its own host, with or without the lease. The task `PrepareMember` does the work and the
-checks: it creates the folder of an incarnation only once, and not while another command is working on that member.
+checks: it creates the folder of an incarnation (one lifetime of a member, until it is replaced) only once, and not
+while another command is working on that member.
 """
 
 from pathlib import Path
@@ -23,8 +25,8 @@ _log = get_logger("steward")
 
 
 async def start_new_members(config: Config, meta: MetaClient) -> None:
-    """Watch the membership until cancelled, and create and start each joining member that belongs on this host. Each
-    incarnation of a member is tried once."""
+    """Watch the Raft membership until cancelled, and create and start each joining member that belongs on this host.
+    Each incarnation of a member (its lifetime until it is replaced) is tried once."""
     seen: set[str] = set()
     while True:
         await sleep_while_idle(MEMBERSHIP_POLL_S)

@@ -49,9 +49,9 @@ PAGE_CHUNKS = 500
 step takes a few milliseconds on the daemon and on the leader."""
 
 SWEEP_INTERVAL_HORIZONS = 4
-"""Interval between the sweeps of a disk, in multiples of `timings.horizon_s`.
+"""Interval between two searches (sweeps) of a disk for orphaned replicas, in multiples of `timings.horizon_s`.
 
-An orphan younger than the horizon is not deleted anyway. A nearly full disk is swept again after
+An orphan younger than the garbage collection horizon is not deleted anyway. A nearly full disk is swept again after
 `timings.horizon_full_s`, because failed uploads may have filled it.
 """
 

@@ -94,7 +94,7 @@ async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> Rol
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
-            if is_idle():  # commit the cluster time that has passed since the last lease renewal
+            if is_idle():  # commit how far the cluster's clock has advanced since the last lease renewal
                 with suppress(TrilithError):
                     await meta.commit(Touch(), deadline=trio.current_time() + timings.reconnect_s)
             working.cancel()

@@ -1,8 +1,8 @@
 """The steward's workers for named encryption keys. They rewrap object keys after a key rotation, renew Vault tokens,
-and store missing samples of Vault keys.
+and store a sample (one wrapped object key) for each Vault key version that lacks one.
 
-The keys' use counts show whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans
-again, and finds only what is left.
+The use count of each named key shows whether any object key is left to rewrap, so a scan needs no stored cursor: a
+steward that takes over scans again, and finds only what is left.
 """
 
 import trio
@@ -49,7 +49,7 @@ class Rewrapping:
     def __init__(self, meta: Metadata, keys: KeyService, timings: Timings) -> None:
         self._meta = MetaCalls(meta, timings)
         self._keys = keys
-        # (key versions that the last scan failed to rewrap to, time of the next attempt).
+        # The key versions to which the last scan failed to rewrap object keys, and the time of the next attempt.
         self._failed: tuple[dict[str, int], float] = ({}, 0.0)
 
     def workers(self, epoch: int) -> list[Worker]:

@@ -1,7 +1,7 @@
 """Removes the metadata mirrors from a host that has no member. On other hosts, the member does that.
 
 Such a mirror is left behind by a member that has moved or was removed, and by a recovery. It would keep erased data
-forever. Every steward does this for its own host, with or without the lease.
+forever. Every steward does this for its own host, whether or not it holds the steward lease.
 """
 
 from contextlib import suppress

@@ -21,10 +21,11 @@ POLL_S = 1.0
 read for each write."""
 
 PAUSE_S = 0.05
-"""The shortest time between two listings of the subscriptions."""
+"""The shortest time between two listings of the change feed subscriptions."""
 
 WATCH_S = 10.0
-"""The longest time between two listings of the subscriptions. Each listing shows that the worker is not stuck."""
+"""The longest time between two listings of the change feed subscriptions. Each listing also serves as a heartbeat,
+which shows that the worker is not stuck."""
 
 
 class Subscriptions:
@@ -55,7 +56,8 @@ class Subscriptions:
                 except TrilithError as error:
                     if not running:
                         raise
-                    # Keep the delivery tasks running, so that they do not lose unsaved progress.
+                    # Despite the error, keep the subscriptions' delivery tasks running, so that they do not lose
+                    # unsaved progress.
                     record_error(error, "all feeds")
                     await trio.sleep(self._timings.reconnect_s)
                     continue

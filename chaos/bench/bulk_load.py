@@ -90,7 +90,8 @@ class BulkLoad:
                 file = store_directory(self._config, member) / DATA_FILE
                 shutil.copyfile(self._directory / DATA_FILE, file)
                 with file.open("rb") as copy:
-                    # Otherwise the members' first commits would wait for the copied database to be flushed.
+                    # Without this flush, the members' first commits would wait until the copied database is written to
+                    # disk.
                     os.fsync(copy.fileno())
                 journal.set_term(term, None)
                 journal.reset(index, term)

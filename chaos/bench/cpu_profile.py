@@ -35,7 +35,8 @@ _LOOPS = {
     "copies": "for size in [2**11, 2**14, 2**20] * 500:\n for _ in range(2**20 // size): data[:size] = other[:size]",
 }
 _PRELUDE = "import hashlib; data, other = (memoryview(bytearray(b'x' * 2**20)) for _ in range(2))\n"
-_LOOP_SAMPLES_MIN = 5  # the Python interpreter's startup causes fewer `perf` samples than this at any one code address
+# Fewer `perf` samples than this at one code address may come from the Python interpreter's startup.
+_LOOP_SAMPLES_MIN = 5
 
 
 class Profiler:

@@ -34,7 +34,8 @@ from cluster.limits import MIB
 ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
 RESTARTED = "edge, cached, first read after a restart"
 """The result label for the first cached read after the edge restarts. This read is measured separately, because a
-restarted edge has lost its in-memory block fingerprints and must verify each block by its hash."""
+restarted edge has lost the in-memory fingerprints that make verifying a block cheap, and must verify each block by its
+slower hash."""
 
 _RESTARTS = 5
 

@@ -133,7 +133,7 @@ def write_member_files(config: Config, size: int, tail: int, object_bytes: int =
     for other in others:
         shutil.copyfile(store_directory(config, first) / DATA_FILE, store_directory(config, other) / DATA_FILE)
         with (store_directory(config, other) / DATA_FILE).open("rb") as copy:
-            # Otherwise the members' first commits would wait for the copied database to be flushed.
+            # Without this flush, the members' first commits would wait until the copied database is written to disk.
             os.fsync(copy.fileno())
     return (
         facts.used_bytes,

@@ -76,7 +76,7 @@ def listing_page_queries(keys: int) -> dict[str, str]:
 
 async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[str], None]) -> list[str]:
     """Create a small and a large bucket in a new cluster in `folder`, and return one line of median latencies for each
-    kind of page."""
+    kind of listing page."""
     cluster = LocalCluster(folder / "c")
     async with cluster.running():
         for bucket, keys in (("few", few), ("many", many)):

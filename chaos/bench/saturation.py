@@ -57,7 +57,8 @@ PageFaultTracker.has_recent_faults = sys.argv[1] == "cold"
 del sys.argv[: sys.argv.index("-m") + 1]
 runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 """
-"""A Python script that runs a member with its database code path fixed to warm or cold.
+"""A Python script that runs a member with its database code path fixed to warm (for pages that are in the page cache)
+or cold (for pages that must be read from disk).
 
 Its arguments are `warm` or `cold`, followed by the member's command line. The warm path must be forced too, because a
 single slow page fault on a busy machine would switch a member to the cold path.

@@ -42,7 +42,7 @@ class CorruptedReplica(NamedTuple):
                 return False
             if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack_path(pack, ".index").exists():
                 return True  # the chunk daemon may still be appending to this pack file
-            # After a restart, a daemon tracks only the records that it can still find in the pack.
+            # After a restart, a chunk daemon tracks only the replicas whose records it can still find in the pack file.
             return any(one.offset == start for one in read_pack_contents(Disk(), layout, pack, found.st_size).records)
         except FileNotFoundError:
             return False
@@ -64,7 +64,8 @@ def corrupt_replica(disk: Path, replica: Replica, corruption: str, rng: Random) 
     if rng.random() < _HEADER_SHARE:
         position = replica.start + rng.randrange(_HEADER_BYTES)
     else:
-        # Avoids the last bytes, which could already be zeros.
+        # Avoids the last bytes of the replica, which could already be zeros, so that zeroing them would corrupt
+        # nothing.
         position = replica.offset + rng.randrange(max(1, replica.length - 8))
     with replica.path.open("r+b") as file:
         CORRUPTIONS[corruption](file.fileno(), replica, position)

@@ -177,7 +177,7 @@ class SharedChunksWorkload:
             return False
 
     def _find_live_replicas(self) -> list[Replica]:
-        """Return the live replicas of the shared contents on all disks."""
+        """Return the replicas of the shared contents that have not been deleted, on all disks."""
         names = {
             compute_id_and_hashes(memoryview(data)[start : start + CHUNK_BYTES])[0]
             for data in self._contents

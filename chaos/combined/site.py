@@ -68,7 +68,7 @@ TIMINGS = {
 """The timing settings of the cluster under test.
 
 With these values, a dozen processes on two busy cores keep a stable leader, garbage is deleted after a few seconds, and
-the steward searches for orphans and missing replicas twice a minute.
+the steward searches for orphaned and missing replicas twice a minute.
 """
 
 EXIT_POLL_S = 0.2

@@ -67,8 +67,8 @@ def describe_lost_state(found: RecoveredState, acknowledged: ReferenceEntry, slo
 
 
 def check_recovery(folder: Path, config: Config, steps: dict[int, ReferenceEntry]) -> RecoveredState:
-    """Recover a single member from `folder`, and compare its log and rows with the reference `steps`. Modifies the
-    folder."""
+    """Recover a single member from `folder`, and compare its log and rows with `steps`, the log entries and row
+    checksums of the recorded run. Modifies the folder."""
     node = config.member[0]
     with contextlib.ExitStack() as stack:
         journal = Journal.open(

@@ -220,10 +220,10 @@ class SystemCallReplay:
 def build_reference_log(
     recording: StraceRecording, folder: Path
 ) -> tuple[list[ReferenceEntry], dict[int, ReferenceEntry]]:
-    """Reconstruct the member's complete log from a recording, to compare crash states with.
+    """Reconstruct the member's complete log from an strace recording, to compare crash states with.
 
-    Returns all log entries with the set hash after each, and a mapping from each operation to its entry. `folder` is
-    used for a scratch database.
+    Returns all log entries with the set hash (checksum of all rows) after each, and a mapping from each operation to
+    its entry. `folder` is used for a scratch database.
     """
     entries: dict[int, tuple[int, bytes]] = {}
 

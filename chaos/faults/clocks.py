@@ -37,7 +37,7 @@ from metaraft.protocol.messages import MemberStatus
 TARGETS = ("one", "all", "strobe", "restart")
 
 STROBE_S = 0.1
-POLL_S = 0.05  # interval between two checks of the leader's state time
+POLL_S = 0.05  # interval between two checks of the metadata's clock (state time) on the leader
 JUMP_SKEW_MS_MIN = 800_000  # a clock skew this large can only come from an injected jump
 
 SLACK_MS = 1500
@@ -115,8 +115,8 @@ taken between those two times."""
 
 
 async def _monitor_state_time(harness: Harness[ClusterProcesses]) -> None:
-    """Check until cancelled that the leader's state time never runs backwards, and never runs faster than twice the
-    real time."""
+    """Check until cancelled that the leader's state time (the metadata's clock) never runs backwards, and never runs
+    faster than twice the real time."""
     before: _LeaderPoll | None = None
     while True:
         sent = trio.current_time()
@@ -137,8 +137,8 @@ def _check_state_time_step(harness: Harness[ClusterProcesses], before: _LeaderPo
         harness.record_violation(
             f"the metadata's clock (state time) ran backwards by {-advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
         )
-    # The metadata's clock may jump ahead after a restart of all members, because the first leader then starts from its
-    # own wall clock.
+    # The metadata's clock may jump ahead after a restart of all members, because the first leader then sets that clock
+    # from its own wall clock.
     if advanced_ms > 2 * passed_ms + slack_ms and harness.run.target != "restart":
         harness.record_violation(
             f"the metadata's clock (state time) jumped ahead by {advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"

@@ -67,7 +67,7 @@ TERMINATION_S_MAX = 60.0  # time limit for the subprocess to stop its cluster af
 _PROBE = object_path(Name("default", "full/probe"))
 
 _LIMITS = {
-    "journal_segment_bytes": MIB,  # small, because deletes must use up one preallocated segment
+    "journal_segment_bytes": MIB,  # small, because the test's deletes must use up one preallocated journal segment
     "preallocate_bytes": 16 * MIB,
     "free_bytes_min": FREE_BYTES_MIN,
     "free_percent_min": 0.0,

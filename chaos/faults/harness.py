@@ -68,8 +68,8 @@ class RunOptions(TypedDict):
 
 
 class FaultSkipped(Exception):
-    """Raised if the system call that was meant to fail was never made. The round does not count as a fault, and is not
-    repeated."""
+    """Raised if the system call that was meant to fail was never made. This round of fault injection does not count as
+    a fault, and is not repeated."""
 
 
 type InjectRound = Callable[[int], Awaitable[float | None]]
@@ -280,7 +280,8 @@ async def run_fault_rounds(harness: Harness[Any], extent: RunLength, inject: Inj
 
 
 async def check_history(harness: Harness[Any]) -> None:
-    """Read all keys, compare the members' databases, check the history, and store the findings in the run's result.
+    """Read all keys, compare the members' databases, check the history of client operations, and store any problems
+    found in the run's result.
 
     The faults and the load must have stopped.
     """

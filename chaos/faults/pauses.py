@@ -52,7 +52,8 @@ async def _inject_pause(harness: Harness[LocalCluster], lengths_s: Sequence[floa
         leader = await harness.members.wait_for_leader()
     [victim] = harness.choose_nodes_for_fault(harness.run.target, leader.name, number)
     if victim == leader.name and not await _read_key_from_member(harness, leader, harness.load.keys_in_use()[0]):
-        # The pause does not count: the member lost the leadership, or reads sent directly to it cannot reach it.
+        # This pause does not count as a fault: the member lost the leadership, or reads sent directly to it cannot
+        # reach it.
         return None
 
     async def measure_silence() -> None:

@@ -3,9 +3,10 @@
 The following count as failures:
 * An exception that is not a TrilithError.
 * A changed result, if the file is corrupt on only one of several drives.
-* Changed content, or a version that disappears without a report, unless the corruption is forged.
+* Changed content, or a version that disappears without a report, unless no checksum can reveal the corruption.
 
-Forged corruption has a matching checksum, or is in metadata that has no checksum, so it reaches the parsers.
+Corruption that no checksum reveals is called forged. It has a matching checksum, or is in metadata that has no
+checksum, so it reaches the parsers.
 """
 
 import contextlib

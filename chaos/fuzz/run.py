@@ -54,8 +54,8 @@ class Fuzzer[C](Protocol):
     """The interface of a fuzzer, which generates test cases of the type `C` and sends them."""
 
     async def prepare(self, number: int) -> None:
-        """Create the resources that the next cases refer to. Called before each case whose `number` is a multiple of
-        `PREPARE_EVERY`."""
+        """Create the resources that the next fuzz cases refer to. Called before each case whose `number` is a multiple
+        of `PREPARE_EVERY`."""
 
     def generate_case(self, number: int) -> C:
         """Generate the test case with this number. The same seed and number always produce the same case."""

@@ -51,7 +51,7 @@ def check_key_history(operations: Sequence[Operation], *, states_max: int = STAT
 def _drop_irrelevant_puts(operations: Sequence[Operation]) -> list[Operation]:
     """Return the operations without the unacknowledged puts that cannot affect the result.
 
-    The remaining blind puts (see the module's docstring) get the value `_BLIND`.
+    The remaining blind puts (unacknowledged puts whose value nobody observed) get the value `_BLIND`.
     """
     named = {operation.value for operation in operations if operation.kind == "get"}
     named |= {operation.expected for operation in operations if operation.expected is not None}
@@ -69,9 +69,9 @@ def _drop_irrelevant_puts(operations: Sequence[Operation]) -> list[Operation]:
 def _next_search_states(
     ordered: Sequence[Operation], ends: Sequence[float], done: int, value: int
 ) -> list[tuple[int, int]]:
-    """Return the search states that result from placing each operation that may come next.
+    """Return the search states that result from appending each operation that may come next to the linear order.
 
-    A state is a bit set of the placed operations (`done`) and the register's value.
+    A state is a bit set of the operations already in that order (`done`), and the key's value after them.
     """
     limit = math.inf
     candidates: list[int] = []

@@ -94,7 +94,8 @@ class ClientLoad:
         self._keys = [self._new_key() for _ in range(keys)]
         self._used: dict[str, int] = {}
         self._contents = ContentRegistry()
-        # Maps each key to the ETag and value number that a client saw last.
+        # Maps each key to the ETag that a client saw last, and to the number that identifies this content in the key's
+        # history.
         self._last_seen: dict[str, tuple[str, int]] = {}
         self._last_read = 0.0  # time at which `read_back_all_keys` last read a key
 

@@ -64,9 +64,9 @@ class RunResult(msgspec.Struct, kw_only=True):
 
 
 class SampleQuantiles(msgspec.Struct, kw_only=True):
-    """The quantiles of one sample.
+    """The quantiles of one series of measurements.
 
-    `rare` is the 99th percentile, and `worst` is the maximum. For a sample whose name ends in `_share`, low values are
+    `rare` is the 99th percentile, and `worst` is the maximum. For a series whose name ends in `_share`, low values are
     bad, so they are the first percentile and the minimum.
     """
 

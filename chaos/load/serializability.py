@@ -84,7 +84,8 @@ def _data_dependencies(
 ) -> Iterator[tuple[Transaction, Transaction]]:
     """Yield the (earlier, later) pairs of transactions that follow from the values they read and wrote.
 
-    Each value is first written, then read, then replaced, and only then can a condition on it fail.
+    Each value is first written, then read, then replaced. Only after that can a transaction fail because its condition
+    expected that value.
     """
     replacers: dict[KeyValue, Transaction] = {}
     for one in done:

@@ -1,4 +1,4 @@
-"""Checks the recorded history of a load for linearizability violations and lost writes."""
+"""Checks the operations that a client load has recorded for linearizability violations and lost writes."""
 
 from collections.abc import Sequence
 

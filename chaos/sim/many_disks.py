@@ -179,9 +179,11 @@ class _CostMeasurement:
         horizon, tally = Horizon(0), GarbageRoundCounts()
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measure("garbage collection", "chunk", chunks):
-            # Two garbage collection rounds are needed, because the first only removes the chunk references.
+            # Two garbage collection rounds are needed to delete the chunks, because the first only removes the
+            # references to them.
             for name in ("first", "second"):
-                # Creates a later revision, so that the garbage collection horizon can advance past the deletions.
+                # Creates a later metadata revision, so that the garbage collection horizon (the revision before which
+                # unreferenced chunks may be deleted) can advance past the deletions.
                 await _commit(meta, CreateBucket(name, "owner", SCHEME))
                 horizon.add_revision_sample(meta.state_time_ms, self._site.state.revision())
                 await collector.run_round(epoch, tally)

@@ -58,8 +58,8 @@ async def _run_scenario(world: World) -> None:
 
 
 async def _measure_copy_time_fraction(world: World, sources: Sequence[Drive]) -> float:
-    """Copy from the sources to idle disks for `SECONDS`, and return the share of the first source's time that the
-    copies got."""
+    """Copy chunks from the source disks to idle disks for `SECONDS`, and return the share of the first source disk's
+    time that was spent on the copies."""
 
     async def copy_forever(target: Drive) -> None:
         while True:

@@ -1,6 +1,7 @@
 """Simulates the repair of lost disks by three stewards, and checks its order, its division of work and its reports.
 
-Each seed runs the same scenario, with replication for an even seed and with erasure coding for an odd seed:
+Each seed runs the same scenario, with replication for an even seed and with erasure coding for an odd seed. A file here
+is a replica or a fragment.
 
 1. A disk is replaced, and the stewards recreate its files.
 2. Another disk is lost. During that repair, a steward is killed, and then a third disk is lost.
@@ -52,11 +53,12 @@ FILES = 2400
 """The total number of replicas or fragments on all disks."""
 
 CHUNKS_PER_S = 2
-"""The cluster's limit on the repair rate. It is so low that a repair lasts several times `horizon_s`."""
+"""The cluster's limit on the repair rate. It is so low that a repair lasts several times as long as the garbage
+collection delay `horizon_s`."""
 
 OUT_OF_ORDER_MAX = 8
-"""The number of non-urgent files that a steward may repair before one of its urgent files, which belong to chunks that
-lack at least two files.
+"""The number of non-urgent replicas or fragments that a steward may repair before one of its urgent ones, which belong
+to chunks that lack at least two.
 
 The stewards share the rate limit evenly, so the repair order holds only within each steward.
 """
@@ -99,12 +101,13 @@ class _RepairScenario:
         self._stewards = [Process(world, f"steward{number}") for number in range(STEWARDS)]
         self._repaired_by_steward = Counter[str]()  # files that each steward has repaired since the last disk loss
         self._missing_files: set[bytes] = set()  # files that the current repair has yet to recreate
-        self._urgent: set[bytes] = set()  # missing files of the chunks that lack at least two files
-        # The missing files of the chunks that lacked at least two files at the time of the disk loss.
+        self._urgent: set[bytes] = set()  # missing replicas or fragments of the chunks that lack at least two
+        # The missing replicas or fragments of the chunks that lacked at least two of them at the time of the disk loss.
         self._first_urgent: set[bytes] = set()
-        # For each steward, how many other files it repaired while chunks that lack two or more files were waiting.
+        # For each steward, how many less urgent replicas or fragments it repaired while chunks that lack two or more of
+        # them were waiting.
         self._ahead = Counter[str]()
-        # Pairs of (scan number, slice of the key space) that have finished.
+        # Pairs of (replica scan number, slice of the key space), one for each slice that a scan has finished.
         self._ended: set[tuple[int, int | None]] = set()
         self._progress = RepairProgress(b"", "counting", 0, 0)
 

@@ -51,8 +51,8 @@ OPERATIONS = 300
 DISKS = 9
 
 SETTLE_S = 1500
-"""The time within which everything must be rewritten and collected after the faults stop. It is far longer than any
-backoff."""
+"""The time after the faults stop within which all objects must be rewritten and all garbage must be collected. It is
+far longer than any backoff."""
 
 _LATE_S = 10
 """How long to wait after the faults stop until the leader is back and all delayed commands have arrived."""

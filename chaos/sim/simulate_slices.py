@@ -1,4 +1,4 @@
-"""Runs one seed of the slice simulator, which checks how stewards divide their work.
+"""Runs one seed of the slice simulator, which checks how stewards divide the key space into slices to share their work.
 
 Four stewards crash, pause and return. One of them runs an earlier release, and the cluster is raised to feature level 4
 while they work.
@@ -29,7 +29,8 @@ from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.protocol.targets import Target
 
 OPERATIONS = 100
-"""The number of worker steps that one seed runs under faults. They take about four simulated minutes."""
+"""The number of steps that the simulated replication workers take under faults in one seed. They take about four
+simulated minutes."""
 
 KEYS = 16
 
@@ -41,7 +42,8 @@ _STEWARDS = (OLD_RELEASE_STEWARD, FAILING_STEWARD, "steward1", "steward2")
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed of the slice simulator. A violation is returned in the outcome, not raised."""
+    """Run one seed of the simulator in which stewards divide the key space into slices. A violation is returned in the
+    outcome, not raised."""
     return simulate_with_skewed_clock(_run_scenario, seed, operations, transcript, len(_STEWARDS))
 
 

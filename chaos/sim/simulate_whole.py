@@ -91,10 +91,10 @@ class SeedRequest(msgspec.Struct, frozen=True):
     scenario: tuple[str, ...] = ()
 
     def plan(self) -> SeedPlan:
-        """Return the plan of this seed. The seed picks a layout that fits the `choices`.
+        """Return the plan of this seed. The seed picks a cluster layout that fits the user's `choices`.
 
-        The seed also picks the faults, features and disasters, unless the `choices` name more than a layout and growth.
-        Raises ValueError if the `choices` cannot be combined.
+        The seed also picks the faults, features and disasters, unless the `choices` name anything other than a layout
+        and the fault `growth`, which adds drives. Raises ValueError if the `choices` cannot be combined.
         """
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]

@@ -82,7 +82,7 @@ class CachedFiles:
         return blocks[offset - start : offset - start + length]
 
     def read_packed_chunk(self, chunk_id: bytes, offset: int, length: int) -> memoryview | None:
-        """Read and verify a range of a packed chunk. Return None on a cache miss."""
+        """Read and verify a range of a chunk that is stored in a pack file. Return None on a cache miss."""
         location, known = self._hash_lists.location_of(chunk_id), self._hash_lists.get(chunk_id)
         if location is None or known is None or offset + length > known[0]:
             return None

@@ -638,8 +638,9 @@ class ChunkClient:
     async def send_current_revision(self, boot: bytes, revision: int, level: int = 0, *, deadline: float) -> None:
         """Send the daemon the current metadata revision and the feature level.
 
-        The revision must have been read after `status` returned this `boot` id. It replaces the `seen` revisions that
-        the daemon lost when it restarted. Raises Refused (StaleBoot) if the daemon has restarted again since.
+        The revision must have been read after `status` returned this `boot` id, which changes at each start of the
+        daemon. For garbage collection, it stands in for the revisions (`seen`) that writers sent with earlier puts,
+        which the daemon lost when it restarted. Raises Refused (StaleBoot) if the daemon has restarted again since.
         """
         await self._send(Method.PRESENT, messages.CurrentRevisionRequest(boot, revision, level), deadline)
 
@@ -761,7 +762,7 @@ class ChunkClient:
         return status
 
     async def worker_reports(self, *, deadline: float) -> Sequence[WorkerReport]:
-        """Return the worker reports of the processes that poll the daemon.
+        """Return the reports on background workers that the daemon has received from the processes that poll it.
 
         A daemon of an earlier release refuses the call (NoSuchMethod).
         """

@@ -1,4 +1,5 @@
-"""Verifies frequently read blocks by fingerprints, which is ten times as fast as verifying their hashes.
+"""Verifies frequently read blocks by fingerprints (non-cryptographic checksums), which is ten times as fast as
+verifying their cryptographic hashes.
 
 Once a block has matched the hash list of its chunk, its bytes get a fingerprint: their 128-bit XXH3, with a random
 seed. A later read with the same fingerprint has therefore returned the same block. Fingerprints are kept only in
@@ -29,13 +30,13 @@ _SEED = secrets.randbits(64)
 
 
 def fingerprints_of(data: Buffer) -> bytes:
-    """Return the concatenated fingerprints of the blocks in `data`."""
+    """Return the concatenated fingerprints (fast XXH3 checksums) of the blocks in `data`."""
     view = memoryview(data)
     return b"".join([xxh3_128_digest(view[at : at + BLOCK_BYTES], _SEED) for at in range(0, len(view), BLOCK_BYTES)])
 
 
 class Fingerprints:
-    """An LRU cache of the fingerprints of verified blocks, keyed by chunk id."""
+    """An LRU cache of the fingerprints (fast checksums) of verified blocks, keyed by chunk id."""
 
     def __init__(self, bytes_max: int = MEMORY_BYTES_MAX) -> None:
         self._bytes_max = memory_budget.bytes_for_budget_share(1 / 32, bytes_max)
@@ -43,8 +44,8 @@ class Fingerprints:
         self._bytes = 0
 
     def add(self, chunk_id: bytes, length: int, first: int, fingerprints: bytes) -> None:
-        """Store the fingerprints of blocks that were just verified, starting at block `first`. `length` is the chunk's
-        size."""
+        """Store the fingerprints (fast checksums) of blocks that were just verified against their hashes, starting at
+        block `first`. `length` is the chunk's size."""
         known = self._chunks.get(chunk_id)
         if known is None:
             known = self._chunks[chunk_id] = bytearray(block_count(length) * FINGERPRINT_BYTES)
@@ -54,7 +55,8 @@ class Fingerprints:
             self._bytes -= _ENTRY_BYTES + len(self._chunks.popitem(last=False)[1])
 
     def get(self, chunk_id: bytes, first: int, stop: int) -> bytes:
-        """Return the fingerprints of the blocks [first, stop), or empty bytes if any of these blocks has none."""
+        """Return the fingerprints (fast checksums) of the blocks [first, stop), or empty bytes if any of these blocks
+        has none."""
         known = self._chunks.get(chunk_id)
         if known is None:
             return b""

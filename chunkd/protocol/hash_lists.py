@@ -22,7 +22,8 @@ type PackedChunkLocation = tuple[bytes, int]
 
 
 class HashListCache:
-    """LRU cache of verified hash lists by chunk id, with the `fingerprints` of blocks. May be shared by all clients."""
+    """LRU cache, by chunk id, of verified hash lists (the hashes of a chunk's blocks). It also holds the blocks'
+    `fingerprints`, faster checksums for repeated reads. May be shared by all clients."""
 
     def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
         self._bytes_max = memory_budget.bytes_for_budget_share(1 / 32, bytes_max)

@@ -31,8 +31,8 @@ from cluster.limits import KIB, MIB
 from cluster.volumes import Volume
 
 EAGER_BYTES_MAX = 256 * KIB
-"""In a PUT, the bytes of a chunk up to this size follow the request immediately, without waiting for a response. Repair
-and earlier releases send such PUTs."""
+"""In a PUT, the bytes of a chunk up to this size follow the request immediately, without waiting for a response. Such
+PUTs come from repair and from earlier releases."""
 
 SEND_WITHOUT_WAITING_BYTES_MAX = 3 * MIB
 """A chunk up to this size is sent without waiting for the daemon to request it. That saves a round trip and a thread
@@ -58,7 +58,8 @@ RELAY_KEPT_S = 10.0
 """How long a daemon keeps a message that it relays between API processes."""
 
 TRACE_TOPIC = "trace"
-"""The relay topic in which clients that follow the live request trace announce themselves."""
+"""The topic of the chunk daemons' message relay in which clients that follow the live request trace announce
+themselves."""
 
 type ChunkId = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 type ChunkIds = Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=IDS_MAX)]
@@ -306,15 +307,16 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Verdicts(msgspec.Struct, frozen=True, array_like=True):
-    """Response to VERIFY: `good`, `bad` or `missing` for each of the first requested ids, in order. The caller sends
-    the remaining ids again."""
+    """Response to VERIFY: `good`, `bad` or `missing` for each verified chunk, in request order. It may cover only the
+    first ids of the request; the caller then sends the remaining ids again."""
 
     verdicts: tuple[Verdict, ...]
 
 
 class CurrentRevisionRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Sends a daemon the current metadata revision and the feature level. The revision was read after a status response
-    with this `boot` id, which changes at each start of the daemon."""
+    """Sends a daemon the current metadata revision and the cluster's feature level. `boot` is an id that changes at
+    each start of the daemon. The sender got it from a status response before reading the revision, which proves that
+    the revision was read after that start."""
 
     boot: bytes
     revision: Revision
@@ -350,8 +352,8 @@ class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportUnderReplicatedRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Reports under-replicated chunks, whose ids the daemon keeps for the steward. `dropped` means that the writer had
-    more such chunks than it could remember."""
+    """Reports under-replicated chunks to a daemon, which keeps their ids until the steward repairs them. `dropped`
+    means that the list is incomplete, because the writer had more such chunks than it could remember."""
 
     ids: ChunkIds
     dropped: bool
@@ -388,8 +390,9 @@ class WorkerReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RelayRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Request to publish `body`, unless it is empty, to the topic `to`, and then to read new messages from `topic`.
-    `boot` and `after` are the `boot` and `last` of the previous `RelayPage`."""
+    """Request to the daemon's message relay: publish `body`, unless it is empty, to the topic `to`, and then read new
+    messages from `topic`. `boot` and `after` say where to continue reading, and are the `boot` and `last` of the
+    previous `RelayPage`."""
 
     to: Annotated[str, msgspec.Meta(max_length=64)] = ""
     body: Annotated[bytes, msgspec.Meta(max_length=4 * MIB)] = b""

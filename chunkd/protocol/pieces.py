@@ -26,7 +26,8 @@ class ChunkSource(Protocol):
         """Fill `view` with the chunk's bytes from `offset`. Each call continues where the previous call ended."""
 
     def release(self, unread: int) -> None:
-        """Release the source after the last read. `unread` bytes of the range were not read."""
+        """Release the source of the chunk's bytes after the last read. `unread` is the number of bytes of the requested
+        range that were not read."""
 
 
 class StreamSource:
@@ -64,8 +65,8 @@ class ResponseSource:
 
 
 class PassedFileSource:
-    """A chunk source that reads from the open file that the daemon passed. If bytes are not in the page cache,
-    `request_rest` has the daemon send the rest of the range."""
+    """A chunk source that reads from the open file that the daemon passed to this process. If the next bytes are not in
+    the page cache, it calls `request_rest` to ask the daemon to send the rest of the range."""
 
     def __init__(self, fd: int, request_rest: Callable[[int], Awaitable[ChunkSource]]) -> None:
         self._disk = Disk()

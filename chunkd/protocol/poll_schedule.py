@@ -19,15 +19,15 @@ POLLS_MAX = 16
 """Maximum number of healthy daemons polled per interval. With 300 disks, each is then polled within 20 s."""
 
 IDLE_POLL_INTERVAL_S = 3.25 * TICK_S
-"""Longest interval between an idle process's polls of one daemon, rounded up to the next tick of the idle timer. It is
-short enough because a daemon forgets a process only after 10 s."""
+"""Longest interval between an idle process's polls of one daemon, rounded up to the next tick of the idle timer. It
+must stay below 10 s, after which a daemon forgets a process that has not polled."""
 
 
 class PollSchedule[N]:
-    """Schedules the status polls of the daemons round-robin.
+    """Schedules the status polls of the chunk daemons round-robin.
 
-    `skip` returns whether a daemon's poll may be skipped, and if so counts that poll as answered. An active process
-    skips no poll until `allows_skipping` is set.
+    `skip` returns whether a daemon's poll may be skipped, and if so counts that poll as answered. A process that is not
+    idle skips no poll until `allows_skipping` is set.
     """
 
     def __init__(self, interval_s: float, skip: Callable[[N], bool]) -> None:
@@ -44,7 +44,7 @@ class PollSchedule[N]:
         while True:
             await sleep_until_next_poll(self._interval_s)
             if self.allows_skipping and len(self._waiting) > POLLS_MAX * IDLE_POLL_INTERVAL_S:
-                record_activity()  # with this many daemons, the active schedule polls less often than the idle one
+                record_activity()  # stay active: with this many daemons, the idle schedule would poll more often
             overdue, turns = (
                 trio.current_time() - IDLE_POLL_INTERVAL_S,
                 int(wall_clock_tick_number() % self.idle_ticks == 0),

@@ -65,7 +65,8 @@ class _CompactionJob:
 
 
 class Compaction:
-    """Compacts the packs of one disk. All methods are thread-safe; `is_nearly_full` refers to the disk."""
+    """Compacts the packs of one disk. All methods are thread-safe. `is_nearly_full` reports whether the disk is nearly
+    full."""
 
     def __init__(self, packs: Packs, kept_s: float) -> None:
         self._kept_s = kept_s
@@ -175,8 +176,8 @@ class Compaction:
             ]:
                 return max(due, key=lambda pack: (not is_nearly_full and is_overdue(pack), reclaimable_bytes(pack)))
             if failed := [pack for pack in packs if self._retries.get(pack.id.number, ("",))[-1]]:
-                # Retry the failed pack even if it is not due for compaction, because only a new attempt clears the
-                # error.
+                # Retry the pack whose compaction failed even if it is not due for compaction, because only a new
+                # attempt clears the reported error.
                 return failed[0]
             small = [pack for pack in packs if pack.size < SMALL_BYTES and pack is not self._packs.writer.open_pack]
             return (
@@ -196,7 +197,7 @@ class Compaction:
 
     def _is_emptied_and_awaiting_removal(self, pack: Pack) -> bool:
         """Return whether the pack's live records have been copied, and it is waiting for the second compaction pass,
-        which copies its trash and removes it."""
+        which copies its deleted but still restorable records (the trash) and removes the pack."""
         return pack.id.number in self._emptied and self._must_keep_emptied_pack(pack)
 
     def _must_keep_emptied_pack(self, pack: Pack) -> bool:

@@ -20,14 +20,15 @@ from chunkd.store.sorted_entries import ids_after, locate_entry
 from cluster.disk import Disk
 
 SMALL_FILES_MAX = 100
-"""A folder with at most this many files is looked up directly, because the kernel keeps such folders in its cache."""
+"""In a folder with at most this many chunk files, a file is looked up directly in the file system, because the kernel
+keeps such folders in its cache."""
 
 RELIST_INTERVAL_S = 86_400.0
-"""How often large folders are listed again. This is needed because two changes within milliseconds may leave the same
-modification time."""
+"""How often large folders of chunk files are listed again, even if they seem unchanged. A folder's modification time
+can hide a change, because two changes within milliseconds may leave the same time."""
 
 type _Key = tuple[int, int]
-"""Identifies a folder of chunk files: the space, and the first byte of the chunk ids."""
+"""Identifies a folder of chunk files: the space (chunk namespace), and the first byte of the chunk ids."""
 
 
 class _Folder:
@@ -72,7 +73,8 @@ class FileTable:
         self._is_loaded = True
 
     def relist_stale_folder(self) -> bool:
-        """List one large folder again whose listing is stale or too old. Return False if there is no such folder."""
+        """Refresh the cached listing of one large folder of chunk files, if that listing is stale or too old. Return
+        False if there is no such folder."""
         for key, folder in list(self._folders.items()):
             if folder.is_large and (
                 folder.listed_at + RELIST_INTERVAL_S < time.monotonic() or not self._can_use_cached_listing(key)

@@ -146,7 +146,7 @@ def parse_chunk_file_name(text: str) -> bytes | None:
 
 @lru_cache(maxsize=64)
 def _chunk_path(space: Path, chunk_id: bytes) -> Path:
-    """Return the path of a chunk's file in the folder of its space.
+    """Return the path of a chunk's file in the folder of its space (chunk namespace).
 
     The result is cached, because a put needs it several times, and pathlib parses a path more slowly than the kernel.
     """
@@ -169,7 +169,7 @@ def _chunk_id_hex(chunk_id: bytes) -> str:
 
 
 def create_space_folders(disk: Disk, layout: Layout, space: int) -> None:
-    """Create a space's 256 folders atomically and durably, unless they exist."""
+    """Create the 256 folders of a space (chunk namespace) atomically and durably, unless they exist."""
     target = layout.space_path(space)
     if disk.exists(target):
         return
@@ -352,13 +352,14 @@ def list_spaces(disk: Disk, layout: Layout) -> list[int]:
 
 
 def chunk_ids(disk: Disk, layout: Layout, space: int, first_byte: int) -> list[bytes]:
-    """Return the sorted ids of a space's chunk files that begin with `first_byte`."""
+    """Return the sorted ids of the chunk files in a space (chunk namespace) that begin with `first_byte`."""
     names = [parse_chunk_file_name(text) for text in list_folder(disk, layout, layout.chunk_folder(space, first_byte))]
     return sorted(name for name in names if name is not None and name[0] == first_byte)
 
 
 def chunk_folders(disk: Disk, layout: Layout) -> Iterator[tuple[int, int]]:
-    """Yield (space, first byte of the chunk ids) for each folder of chunk files on the disk."""
+    """Yield (space number, first byte of the chunk ids) for each folder of chunk files on the disk. A space is a chunk
+    namespace."""
     for space in list_spaces(disk, layout):
         found = set(disk.list_directory(layout.space_path(space)))
         yield from ((space, first_byte) for first_byte, prefix in enumerate(_PREFIXES) if prefix in found)

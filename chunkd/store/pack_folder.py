@@ -1,9 +1,11 @@
-"""Writes the index and log files that accompany the packs, and frees the space of packs.
+"""Writes the index and the deletion log that accompany each pack, and frees the space of packs.
 
-Indexes and logs are written without a sync. A lost index is rebuilt, and a lost deletion mark only leaves an orphan.
+Indexes and logs are written without a sync. A lost index is rebuilt, and a lost deletion mark only leaves an orphan: a
+deleted record that looks live again.
 
-A put may acknowledge such an orphan again. So a mark that one process has missed must never be seen by a later process.
-For that reason, a log or a saved table that cannot be read completely is erased durably.
+A put may acknowledge such an orphan as its stored replica. So a mark that one process has missed must never be seen by
+a later process, which would delete that replica. For that reason, a log or a saved table that cannot be read completely
+is erased durably.
 """
 
 import threading
@@ -152,8 +154,8 @@ class PackFolder:
                 self._punch_holes(pack, holes)
 
     def _punch_holes(self, pack: Pack, holes: list[tuple[int, int]]) -> None:
-        # If the deletion mark of a punched record is lost, the record must not be taken for a valid replica. So force
-        # the next start to scan the pack.
+        # A record whose bytes were freed by hole punching must not be taken for a valid replica, even if its deletion
+        # mark is lost. So force the next start to scan the pack.
         self.discard_saved_pack_table()
         self.health.check_writable()
         self._erase(self.layout.pack_path(pack.id, ".index"))

@@ -87,7 +87,9 @@ class PackLogEntryKind(IntEnum):
     TRASHED = 1
     DROPPED = 2  # deleted without going through the trash, or replaced by another record
     CORRUPT = 3
-    MOVED = 4  # applies to the entire pack: some records that the next log entries drop were copied to another pack
+    # Applies to the entire pack: some of the records that the following log entries mark as dropped were copied to
+    # another pack.
+    MOVED = 4
 
 
 class PackLogEntry(NamedTuple):

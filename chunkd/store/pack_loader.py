@@ -3,8 +3,8 @@
 Missing or deleted records are removed from the table before any record is added. Otherwise they could displace the only
 usable record of their chunk.
 
-The files of a copied disk may date from different times. So a record that was dropped in favor of a copy in another
-pack is restored at startup, if that other pack is missing or too short.
+If the disk's folder was copied while in use, its files may date from different times. So a record that was dropped in
+favor of a copy in another pack is restored at startup, if that other pack is missing or too short.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -59,7 +59,7 @@ class PackLoader:
     def load_changes_since_table_save(self, saved: SavedPackTable) -> Iterator[None]:
         """Update the in-memory pack table for the changes made since it was last saved, yielding after each step. May
         be repeated after an error."""
-        # Usually records that were deleted or moved before compaction removed their pack.
+        # Records that have vanished from the disk were usually deleted or moved before compaction removed their pack.
         for _ in self._remove_vanished_records():
             yield
         for pack in saved.summary.packs:
@@ -79,7 +79,7 @@ class PackLoader:
 
     def _restore_dropped_records(self, pack: Pack) -> None:
         """Restore the valid records that a pack's log marks as dropped, for the chunks that have no other intact
-        record. Chunks that had been deleted become orphans."""
+        record. A chunk that had really been deleted comes back as an orphan, which no object references."""
         table = self._table
         dropped = sorted(
             {mark.record for mark in self._folder.read_pack_log_marks(pack) if mark.fate == PackLogEntryKind.DROPPED}

@@ -76,15 +76,16 @@ def table_group_of_chunk(name: ChunkName) -> int:
 
 
 def find_record(entries: Entries, name: ChunkName) -> Record | None:
-    """Find a chunk's record among the table entries of its group. Return None if it has none."""
+    """Find a chunk's record in the array (group) of pack table entries to which its id belongs. Return None if it has
+    no record."""
     return _decode_entry(name[0], entries[locate_entry(entries, TABLE_ENTRY.size, name[1])])
 
 
 class PackTable:
     """Maps each packed chunk to its record. All methods are thread-safe, and `guard` protects the fields.
 
-    `corrupt` has the quarantined records of the table. `unlogged` has the numbers of the packs with marks not yet
-    written to their logs. `changes` counts the changed entries.
+    `corrupt` has the quarantined records of the table. `unlogged` has the numbers of the packs with marks (entries that
+    declare a record deleted, corrupt or moved) not yet written to their logs. `changes` counts the changed entries.
     """
 
     def __init__(self, trash_s: float, wall: Callable[[], float]) -> None:
@@ -232,7 +233,7 @@ class PackTable:
         return mark.fate == PackLogEntryKind.TRASHED and not is_expired(mark.hour, self.trash_s, self.wall())
 
     def expire_trash(self) -> None:
-        """Move the trash bytes whose retention time has passed to the packs' expired bytes."""
+        """Update the packs' byte counts: deleted bytes whose time in the trash has passed count as expired."""
         now = self.wall()
         with self.guard:
             for pack in self.packs.values():

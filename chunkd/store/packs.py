@@ -40,7 +40,7 @@ PACKS_LEVEL = 4
 without packs."""
 
 LOADING_WAIT_S = 5.0
-"""How long after startup calls wait for the pack table to load. A longer wait would occupy all threads."""
+"""For this long after startup, calls wait for the pack table to load. A longer wait would occupy all threads."""
 
 SAVE_CHANGES_MIN = 10_000
 SAVE_SHARE = 1 / 16
@@ -147,8 +147,8 @@ class Packs:
         """
         while found := self._read_record(name, direct=True):
             is_good = is_record_intact(*found)
-            # After a transient read error, the pack's log permanently marks an intact record as corrupt. So only
-            # writing a new record ends the chunk's quarantine.
+            # After a transient read error, the pack's log may mark an intact record as corrupt, and that mark is
+            # permanent. So the chunk can leave quarantine only by being written as a new record.
             needs_record = name in self.table.corrupt if is_good else repair
             if needs_record and (content := verified_record_content(*found[1:])):
                 self.folder.health.errors += not is_good
@@ -271,7 +271,8 @@ class Packs:
             self.folder.flush_deletion_logs()
 
     def delete(self, names: Sequence[ChunkName], *, erase: bool) -> set[ChunkName]:
-        """Move chunks to the trash, or with `erase` let them expire immediately. Return the chunks that had a record.
+        """Move packed chunks to the trash, or with `erase` let them expire immediately. Return the chunks that had a
+        record in a pack.
 
         Raises Unavailable (Loading).
         """

@@ -33,7 +33,8 @@ STEP_WAIT_S_MAX = 60.0
 """Longest wait between two scrub steps. It is limited because new chunks may arrive during the wait."""
 
 TURN_S = 0.05
-"""Length of one time slice of verification. The slice ends when the first replica finishes after this time."""
+"""Length of one time slice of verification. After this time, the slice ends as soon as the current replica has been
+verified."""
 
 STEP_WAIT_S_MIN = 5.0
 """Shortest wait between the steps of a scrub that is on schedule, so that the disk reads neighbouring replicas
@@ -129,8 +130,8 @@ class Scrub:
         return min(max(-pace.seconds_behind_schedule, gather_s), STEP_WAIT_S_MAX)
 
     def postpone(self) -> bool:
-        """Postpone the replicas that are due to a later step. Return False if the scrub is too far behind schedule for
-        that. Does not block."""
+        """Postpone the verification of the replicas that are due until a later scrub step. Return False if the scrub is
+        too far behind schedule for that. Does not block."""
         self.pace.advance(self._clock(), self._store.count)
         if may_wait := self.pace.seconds_behind_schedule < POSTPONED_SHARE * self._interval_s:
             self.pace.reset_rate_measurement()

@@ -5,7 +5,7 @@ up when the load falls. This backlog is lost at a restart.
 """
 
 MEASURED_AFTER_S = 600.0
-"""The rate of a scrub is measured once the scrub has been late for this long."""
+"""The rate of a scrub is measured once the scrub has been behind schedule for this long."""
 
 
 class ScrubPace:
@@ -33,8 +33,8 @@ class ScrubPace:
             self.reset_rate_measurement()
 
     def reset_rate_measurement(self) -> None:
-        """Restart the measurement of the scrub's rate. Call this when the scrub had no reason to work, because that
-        time says nothing about its speed."""
+        """Restart the measurement of the scrub's rate. Call this after a period in which the scrub had no work due,
+        because that period says nothing about its speed."""
         self._on_time_at, self._verified_since = self._now, 0
 
     @property

@@ -42,20 +42,21 @@ class SeenRevisions:
     def __init__(self, boot: bytes) -> None:
         self.boot = boot
         self._guard = threading.Lock()
-        # Space -> shard number -> shard.
+        # Space (chunk namespace) -> shard number -> shard.
         self._shards = defaultdict[int, defaultdict[int, RevisionShard]](lambda: defaultdict(RevisionShard))
-        self._at_start: dict[int, int] = {}  # each space's revision as first reported after startup
+        # The metadata revision of each space (chunk namespace), as first reported after startup.
+        self._at_start: dict[int, int] = {}
         self._horizons: dict[int, int] = {}
 
     def record(self, name: ChunkName, seen: int) -> None:
-        """Record a put or renewal of a chunk by a writer that had read the metadata revision `seen`. Call this before
-        acknowledging the request."""
+        """Record a put or renewal of a chunk by a writer that had read the metadata revision `seen`. This protects the
+        chunk from garbage collection, so call it before acknowledging the request."""
         with self._guard:
             self._shard(name).record(name[1][:_PREFIX_BYTES], seen)
 
     def set_current_revision(self, space: int, boot: bytes, revision: int) -> None:
-        """Set the cluster's current revision, which the caller must have read after it received `boot` from this
-        process.
+        """Set the cluster's current metadata revision. `boot` is the id that this process chose at its start, and the
+        caller must have read the revision after it received that id.
 
         Raises Refused (StaleBoot) if `boot` is the id of another process.
         """
@@ -80,11 +81,11 @@ class SeenRevisions:
             return max(self._shard(name).upper_bound(name[1][:_PREFIX_BYTES]), self._at_start[name[0]])
 
     def record_gc_horizon(self, space: int, horizon: int) -> None:
-        """Record the garbage collection horizon, and if it has risen, drop the entries below the previous horizon. Any
-        value is safe.
+        """Record the garbage collection horizon (the metadata revision below which chunks may be deleted). If it has
+        risen, drop the entries below the previous horizon. Any value is safe.
 
-        Only those entries are dropped because deletions under the previous horizon may still be in flight, and a higher
-        floor would refuse them.
+        Dropping entries raises the floor, the revision assumed for chunks without an entry. Newer entries are kept,
+        because deletions under the previous horizon may still be in flight, and a higher floor would refuse them.
         """
         with self._guard:
             if space in self._shards and horizon > (previous := self._horizons.get(space, 0)):
@@ -102,7 +103,8 @@ class SeenRevisions:
 
 
 class RevisionShard:
-    """Prefixes of chunk ids with their revisions, sorted by revision. Chunks with equal prefixes share an entry."""
+    """One shard of the table of recent puts: prefixes of chunk ids with the metadata revisions that their writers had
+    read, sorted by revision. Chunks with equal prefixes share an entry."""
 
     __slots__ = ("floor", "prefixes", "revisions")
 
@@ -124,12 +126,13 @@ class RevisionShard:
             self.drop_oldest_entries(1)
 
     def upper_bound(self, prefix: bytes) -> int:
-        """Return an upper bound on all revisions that were recorded for a chunk id prefix."""
+        """Return an upper bound on all metadata revisions that writers have sent for the chunks with this id prefix."""
         index = self._index_of(prefix)
         return self.floor if index is None else max(self.floor, self.revisions[index])
 
     def drop_oldest_entries(self, count: int) -> None:
-        """Drop the `count` entries with the lowest revisions, and raise `floor` to cover them."""
+        """Drop the `count` entries with the lowest revisions, and raise `floor`, the revision assumed for chunks
+        without an entry, to at least their revisions."""
         if count:
             self.floor = max(self.floor, self.revisions[count - 1])
             self._remove(0, count)

@@ -252,8 +252,9 @@ class Store:
     # ---- put
 
     def begin_put(self, name: ChunkName, length: int, hashes: bytes, seen: int) -> ChunkWriter | None:
-        """Start a put, and return the writer for the chunk's bytes. Return None if a valid replica already exists; that
-        replica is then acknowledged at revision `seen`.
+        """Start a put, and return the writer for the chunk's bytes. Return None if a valid replica already exists. That
+        replica is then protected from garbage collection, with `seen` as the metadata revision that the writer has
+        read.
 
         Raises Refused (ChunkMismatch), or Unavailable (DiskFull, DiskFailed, DiskReadOnly).
         """
@@ -335,7 +336,8 @@ class Store:
         return verdict == "good"
 
     def finish_put(self, writer: ChunkWriter, seen: int) -> None:
-        """Make a completely written chunk durable under its final name, and acknowledge it at revision `seen`.
+        """Make a completely written chunk durable under its final name, and protect it from garbage collection, with
+        `seen` as the metadata revision that the writer has read.
 
         The caller must call `discard_writer` afterwards, whether this returns or raises. Raises Unavailable and Refused
         (ChunkMismatch).
@@ -358,7 +360,8 @@ class Store:
                 self._record_recently_opened_chunk(name)
 
     def discard_writer(self, writer: ChunkWriter) -> None:
-        """Clean up after a put: release its reserved space, and remove its temporary file unless it was published."""
+        """Clean up after a put: release its reserved disk space, and remove its temporary file unless it was renamed to
+        its final name."""
         if isinstance(writer, FileWriter):
             writer.discard()
             self._release_bytes(writer.length)
@@ -396,8 +399,9 @@ class Store:
             self._hidden.discard(name)
 
     def _renew_chunk_if_intact(self, name: ChunkName, seen: int) -> bool:
-        """Verify an existing chunk file, and acknowledge it at revision `seen` if it is intact. Return False if it is
-        missing or corrupt; a corrupt file is quarantined."""
+        """Verify an existing chunk file. If it is intact, protect it from garbage collection, with `seen` as the
+        metadata revision that the writer has read. Return False if it is missing or corrupt; a corrupt file is
+        quarantined."""
         path = self._layout.chunk_path(name)
         try:
             wrong = verify_replica(self._disk, path, name[1], sync=True, health=self.health)
@@ -575,8 +579,9 @@ class Store:
     # ---- renew, delete, report
 
     def renew(self, names: Sequence[ChunkName], seen: int) -> list[bool]:
-        """Acknowledge existing chunks again, with `seen` as the metadata revision that the writer has read, which
-        protects them from garbage collection. Return for each chunk whether it exists with a valid header."""
+        """Acknowledge existing chunks again, as if they had just been put, which protects them from garbage collection.
+        `seen` is the metadata revision that the writer has read. Return for each chunk whether it exists with a valid
+        header."""
         self.health.check_writable()
         return [self._renew(name, seen) for name in names]
 
@@ -625,7 +630,8 @@ class Store:
         self.health.check_writable()
         lacking = set(names).difference(compress(names, self.has_chunks(names)))
         for chunk in find_deleted_chunks(self._disk, self._layout, lacking):
-            # `seen` is 0 because no commit relies on this acknowledgement.
+            # `seen`, the metadata revision that protects a chunk from garbage collection, is 0 because no commit relies
+            # on this acknowledgement.
             self.put(chunk.name, chunk.data, chunk.hashes, 0)
         return self.has_chunks(names)
 
@@ -770,7 +776,7 @@ class Store:
 
     @property
     def count(self) -> int:
-        """The number of chunks on the disk, in all spaces."""
+        """The number of chunks on the disk, in all spaces (chunk namespaces)."""
         return len(self._files) + self._table.count
 
     def is_disk_gone(self) -> bool:

@@ -1,8 +1,8 @@
 """Keeps the ids of the chunks that writers have stored on too few disks, until the steward has handled them. Does no
 I/O.
 
-The ids are only in memory. The steward runs a replica scan when `dropped` has grown, for example after a restart that
-lost some ids.
+The ids are only in memory, so some can be lost, for example in a restart. `dropped` counts such losses. When it has
+grown, the steward scans all replicas to find the chunks.
 """
 
 from collections.abc import Iterable
@@ -32,8 +32,8 @@ class UnderReplicatedChunks:
         return self.dropped_before_scan < self.dropped
 
     def add(self, ids: Iterable[bytes], *, dropped: bool) -> None:
-        """Add chunk ids up to the size limit, and count the rest as dropped. `dropped` means that the writer has lost
-        some ids too."""
+        """Add the ids of under-replicated chunks up to the size limit, and count the rest as lost. `dropped` means that
+        the writer that reports them has lost some ids too."""
         self.dropped += dropped
         for chunk_id in ids:
             if len(self._ids) < UNDER_REPLICATED_MAX:

@@ -21,7 +21,7 @@ ENDPOINTS_FILE = "endpoints.json"
 STARTING_FILE = "starting"
 """A marker file next to the pid files that makes the health checks fail while a start is creating buckets.
 
-A takeover from MinIO writes its progress to this file.
+An import of MinIO's data (a takeover) writes its progress to this file.
 """
 
 FAILED_FILE = "failed"

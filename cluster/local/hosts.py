@@ -152,9 +152,10 @@ def _node_folders(config: Config) -> set[str]:
 
 
 def has_server_folder_moved(config: Config) -> bool:
-    """Return whether this is a `trilith server` folder whose disk is not at its configured path.
+    """Return whether this is a `trilith server` folder whose disk is not at its configured path, because the folder was
+    moved or copied.
 
-    In that case, the configured paths may lead to the drives from which the folder was copied.
+    The configured paths are then unsafe to use: they may lead to the original drives from which the folder was copied.
     """
     for node in config.chunkd:
         own, configured = Path(config.base, node.name), Path(config.base, node.directory)
@@ -186,8 +187,8 @@ def required_host_of_node(config: Config, node: MemberConfig | ChunkdConfig) -> 
 
 
 def node_may_use_tcp(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
-    """Return False if the cluster has only Unix sockets. Callers can then avoid reading a drive that may be spun
-    down."""
+    """Return False if the cluster has only Unix sockets. Callers then need not read a node's address from a drive that
+    may be spun down."""
     return node.listen.startswith("tcp:") or os.path.exists(config.unresolved_path(config.identity.tls) / "ca.pem")
 
 

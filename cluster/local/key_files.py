@@ -66,7 +66,7 @@ def accepted_secrets_file(config: Config) -> Path:
 
 
 def key_file_versions(config: Config) -> Versions:
-    """Return the current versions of the key files."""
+    """Return the current version stamps of the key files, which change when a file changes."""
     files = (
         config.path(config.identity.credentials),
         accepted_secrets_file(config),

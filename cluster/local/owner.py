@@ -29,10 +29,10 @@ _READ_PATTERNS = (*(name for name in TOP_LEVEL_FILES if name != "metrics.token")
 
 
 def act_as_cluster_owner(folder: Path, *, starts: bool = False, mark: str = _CLUSTER_MARK) -> None:
-    """Ensure that this process runs as the owner of the cluster in a folder, switching from root if needed.
+    """Ensure that this process runs as the Unix user that owns the cluster in a folder, switching from root if needed.
 
-    Raises Refused (WrongOwner) for any other user. A command that `starts` a stopped cluster also admits a user whose
-    file permissions allow access, as Kubernetes' fsGroup does for a pod with a new user id.
+    Raises Refused (WrongOwner) for any other user. With `starts` (the command starts a stopped cluster), another user
+    is accepted if the file permissions give it access, as Kubernetes' fsGroup does for a pod with a new user id.
     """
     if (owner := cluster_owner_to_switch_to(folder, mark)) is None:
         return
@@ -49,8 +49,8 @@ def act_as_cluster_owner(folder: Path, *, starts: bool = False, mark: str = _CLU
 
 
 def cluster_owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result | None:
-    """Return the cluster's owner (see `cluster_owner_stat`), or None if this user can write there without locking the
-    owner out.
+    """Return the Unix user that owns the cluster (see `cluster_owner_stat`), or None if no switch is needed: this user
+    can write to the cluster folder without creating files that the owner cannot access.
 
     Raises Refused (WrongOwner) if root would write through another user's symbolic link.
     """
@@ -73,9 +73,9 @@ def cluster_owner_to_switch_to(folder: Path, mark: str = _CLUSTER_MARK) -> os.st
 def cluster_owner_stat(folder: Path, mark: str = _CLUSTER_MARK) -> os.stat_result:
     """Return the stat result whose uid and gid identify the owner of a cluster. Raises OSError if stat fails.
 
-    A volume often belongs to a different user than the cluster on it. So the subfolder in `mark`, which has the form
-    SUBFOLDER/PATTERN, decides. It counts only if it has a matching entry, because a user could rename root's
-    `lost+found`.
+    A volume often belongs to a different user than the cluster on it. So the owner is taken from the subfolder named in
+    `mark`, which has the form SUBFOLDER/PATTERN. That subfolder counts only if it has an entry that matches PATTERN,
+    because a user could otherwise pass off root's `lost+found` as that subfolder by renaming it.
     """
     name, pattern = os.path.split(mark)
     with suppress(OSError):

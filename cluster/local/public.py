@@ -142,7 +142,8 @@ def has_own_client_facing_ca(folder: Path) -> bool:
 
 
 def add_certificate_names(folder: Path, names: Iterable[str], hosts: Iterable[str] = ()) -> list[str]:
-    """Add these names and addresses to the certificate, and return those that the CA may not certify.
+    """Add these host names and addresses to the certificate that clients see, and return those that the CA may not
+    certify.
 
     The first call creates the CA and the key, as `replace_ca_and_certificate` does. Raises Refused (BadName) for an
     invalid name.

@@ -100,7 +100,7 @@ def restored_backup_run(folder: Path) -> str:
 
 
 def record_restore_source(folder: Path, source: str) -> None:
-    """Record the full backup from which objects are still being restored. An empty `source` marks the restore
+    """Record the full backup from which objects are still being restored. An empty `source` records that the restore is
     complete."""
     if source:
         write_file(folder / _RESTORING_FILE, source.encode())

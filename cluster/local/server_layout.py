@@ -45,8 +45,8 @@ class ServerLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     leaving: tuple[str, ...] = ()
     """The names of the nodes in the folder that is being removed from the server."""
     retired: tuple[str, ...] = ()
-    """The folders that were removed or are being removed. The server accepts such a folder again only if it is
-    empty."""
+    """The folders that were removed from the server or are being removed. The server accepts such a folder again only
+    if it is empty."""
 
     def has_automatic_redundancy(self, config: Config) -> bool:
         """Return whether the default redundancy is adjusted automatically when the number of drives changes."""
@@ -85,8 +85,8 @@ def settings_for_redundancy_scheme(default: str) -> dict[str, int | str]:
 def infer_server_layout(config: Config, drives: int) -> ServerLayout:
     """Infer the layout of a server that has no `layout.json` yet.
 
-    Its redundancy scheme counts as the operator's choice, unless some release or a takeover would have chosen that
-    scheme for a server of this size.
+    Its redundancy scheme counts as the operator's choice, unless some release, or an import of MinIO's folders, would
+    have chosen that scheme automatically for a server of this size.
     """
     default = configured_redundancy_scheme(config)
     usual = str(min(drives, COPIES)), default_redundancy_for_drives(drives, parity_fragments_of(default))

@@ -20,7 +20,7 @@ SHARED_SETTINGS = (
     *("copies", "coded", "compress"),
     *("s3", "oidc", "ldap", "audit", "alerts", "outbound", "metrics", "mirror", "limits", "timings"),
 )
-"""The keys and sections that are the same on all hosts."""
+"""The configuration keys and sections that are the same on all hosts."""
 
 
 def setting_keys(config: Config) -> list[str]:

@@ -2,8 +2,8 @@
 
 The owner controls the cluster folder, all links in it, and the paths in `cluster.toml`. The command therefore runs with
 only the owner's permissions. Root remains the saved user id (setresuid(2)), which child programs do not inherit. The
-functions here switch back to root for single steps, and never follow one of the owner's links while doing so. For any
-other user they change no permissions.
+functions here switch back to root for single steps, and never follow one of the owner's links while doing so. If the
+command was not started by root, they change no permissions.
 """
 
 import atexit

@@ -384,8 +384,8 @@ class Supervisor:
                         nursery.start_soon(self._stop_child, child)
         writers = filter(_writes_chunks, self.children)
         if any(self._has_node_crashed(one) for one in writers if one.was_ready or one.follows_crash):
-            # Flag this host's disks as possibly under-replicated now, because no pid file remains to reveal the crash
-            # at the next start.
+            # Flag now that this host's disks may hold under-replicated chunks, because the next start will find no pid
+            # file and so cannot detect the crash.
             await flag_disks_under_replicated(self._config, self._config.timings.reconnect_s)
 
     async def stop_node_on_failed_drive(self, child: SupervisedNode) -> None:
@@ -465,7 +465,7 @@ class Supervisor:
             what = "cannot run with the data in its folder, so the server replaces it"
             child.failure = f"{child.name} {what}; see {self.log_file(child.name)}"
         self.changed.set()
-        # The member was handed over normally, so the advice in its logged reason is not needed.
+        # The member has moved or was replaced normally, so the advice that it logged on exit is not needed.
         if is_retired and child.was_ready:
             self._report(f"{child.name} has stopped on this host, because it has moved or was replaced")
         elif not child.is_replaceable or child.failure != previous_failure:
@@ -482,7 +482,7 @@ class Supervisor:
                 return
 
     async def _node_folder_has_data(self, node: NodeConfig) -> bool | None:
-        """Return whether a node's folder contains data that no command is still creating.
+        """Return whether a node's folder contains data, excluding data that a command is still creating.
 
         Returns None if the node has no folder, or if its folder does not respond.
         """

@@ -91,7 +91,7 @@ def _mount_unit_name(point: Path) -> str:
 
 def edge_systemd_unit(executable: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
     """Return the unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
-    # The template's comments apply only to clusters.
+    # The comments in the systemd unit template apply only to a cluster's unit.
     text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))
     text = text.replace("SystemCallArchitectures=", "RestrictSUIDSGID=yes\nSystemCallArchitectures=")
     capabilities = _LOW_PORTS_CAPABILITY if low_port else ""

@@ -25,14 +25,16 @@ REPORT_FILE = "takeover.txt"
 """The report in the cluster's folders that lists what the takeover did not copy from MinIO."""
 
 RECORD_NAME = ".takeover"
-"""The folder in which the import records its progress. It exists only until the takeover is finished."""
+"""The folder in which the in-place import of MinIO's data (the takeover) records its progress. It exists only until the
+import is finished."""
 
 JOURNAL_FILE = f"{MINIO_NAME}/moved-to-trilith.json"
 """A file on each MinIO drive. An import that moves MinIO's data, instead of copying it, writes this file before it
 removes any of MinIO's files."""
 
 COPYING_VARIABLE = "_TRILITH_TAKES_OVER"
-"""The environment variable that marks the processes that copy MinIO's data. No client knows their ports."""
+"""The environment variable that marks the processes that copy MinIO's data during an import. They listen on ports that
+no client knows."""
 
 
 def cluster_folder(folder: Path) -> Path:
@@ -44,12 +46,14 @@ def cluster_folder(folder: Path) -> Path:
 
 
 def enclosing_minio_folder(folder: Path) -> Path:
-    """Return the folder that contains a `.trilith` cluster folder; any other folder is unchanged. Reads no drive."""
+    """Given a `.trilith` cluster folder, return the MinIO folder that contains it. Return any other folder unchanged.
+    Does not access the drive."""
     return folder.parent if folder.name == INNER_NAME else folder
 
 
 def has_cluster(folder: Path) -> bool:
-    """Return whether a folder has a configuration or a disk format file. A subfolder with such a name is a bucket."""
+    """Return whether a folder has a cluster configuration file or a disk format file. A subfolder with the name of such
+    a file does not count, because it is a MinIO bucket."""
     return any(os.path.isfile(folder / name) for name in (FILE_NAME, COPY_FILE, FORMAT_NAME))
 
 
@@ -75,10 +79,10 @@ def minio_activity_times(folders: Iterable[Path]) -> tuple[int, ...]:
 
 
 def minio_may_have_run(takeover: TakeoverConfig, folders: Iterable[Path]) -> bool:
-    """Return whether MinIO may have used the folders since the takeover.
+    """Return whether MinIO may have used the folders since Trilith imported their data (the takeover).
 
-    Copying a volume can cause a false positive. After a takeover that moved the data, MinIO refuses the folders.
-    Blocks; call it in a thread.
+    Copying a volume can cause a false positive. If the takeover moved the data, MinIO cannot have run, because it
+    refuses such folders. Blocks; call it in a thread.
     """
     return not takeover.moves and not {*minio_activity_times(folders)} <= {*takeover.stamps}
 
@@ -99,7 +103,8 @@ def refuse_minio_data(folders: Iterable[Path | str]) -> None:
 
 
 def find_hidden_clusters(folder: Path) -> list[Path]:
-    """Return the clusters in hidden subfolders of a MinIO drive that were not created by a takeover.
+    """Return the clusters in hidden subfolders of a MinIO drive, except the one that an in-place import of MinIO's data
+    (a takeover) creates.
 
     Earlier manuals advised importing a full drive into such a folder. Blocks; call it in a thread.
     """
@@ -127,7 +132,8 @@ def refuse_rustfs_folders(folders: Iterable[Path]) -> None:
 
 
 def refuse_unfinished_takeover(config: Config) -> None:
-    """Check that the cluster is not in the middle of a takeover, during which it would give incomplete answers.
+    """Check that the cluster is not in the middle of importing MinIO's data (a takeover), during which it would give
+    incomplete answers.
 
     Raises Unavailable (TakingOver) otherwise.
     """
@@ -144,7 +150,8 @@ def refuse_unfinished_takeover(config: Config) -> None:
 
 
 def refuse_partial_minio_import(folder: Path) -> None:
-    """Check that a cluster that has lost its configuration was not in the middle of a takeover.
+    """Check that a cluster that has lost its configuration was not in the middle of importing MinIO's data (a
+    takeover).
 
     Raises Refused (TakingOver) otherwise.
     """

@@ -87,10 +87,11 @@ class PeerCheck:
         return self._registry
 
     async def adopt_registry(self, registry: Registry, *, forged: Registry | None = None) -> None:
-        """Switch to a key registry and store it for the other processes, if it is newer than the current registry.
+        """Switch to a registry of node keys and store it for the other processes, if it is newer than the current
+        registry.
 
-        An older registry is accepted only if the current one equals `forged`, a registry that the leader's log never
-        contained.
+        An older registry is accepted only to replace a forged one: the current registry must equal `forged`, a registry
+        that the leader's log never contained.
         """
         if registry.revision > self.current_registry().revision or self._registry == forged:
             self._apply_registry(registry)
@@ -113,7 +114,8 @@ class PeerCheck:
             self.may_be_stale = len(self._witnesses) < 2
 
     def mark_registry_possibly_stale(self, members: int) -> bool:
-        """Treat the registry as possibly stale at process start, in a cluster of this many members.
+        """At process start, treat the registry of node keys as possibly stale, given the number of members in the
+        cluster.
 
         Returns whether this process may have missed the removal of a host.
         """
@@ -125,7 +127,8 @@ class PeerCheck:
         return self.may_be_stale
 
     def require_third_host_confirmation(self, key: NodeKey) -> None:
-        """Check that an admitted peer's registration is confirmed by more than the peer's own host.
+        """Check that the registration of an admitted peer's key is confirmed by a third host, and not only by the
+        peer's own host.
 
         Raises Unavailable (NotConnected) while that confirmation is missing.
         """

@@ -41,7 +41,8 @@ else:  # imported lazily, because nodes on Unix sockets have no certificates
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 RECIPIENT = "recipient"
-"""The pseudo role of the key with which a host decrypts the files that hosts share. No certificate has this key."""
+"""The pseudo role, in the node key registry, of the key with which a host decrypts the files that hosts share. No
+certificate has this key."""
 
 
 class NodeKey(msgspec.Struct, frozen=True, array_like=True):
@@ -88,7 +89,7 @@ class Registry(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def recipients(self) -> list[KeyEntry]:
-        """The active entries of the keys with which hosts decrypt the shared files."""
+        """The registry's active entries for the keys with which hosts decrypt the files that they share."""
         return [entry for entry in self.active if entry.key.role == RECIPIENT]
 
     @property
@@ -179,11 +180,12 @@ def registry_with_keys_added(
 def registry_with_host_keys_replaced(
     registry: Registry, host: str, keys: Collection[NodeKey], sponsor: RegistrySigner
 ) -> Registry:
-    """Return the registry with the keys that a host uses added, and with its earlier keys of the same nodes revoked.
+    """Return the node key registry with the keys that a host uses added, and with that host's earlier keys for the same
+    nodes revoked.
 
-    Keys that were created for an unknown host are assigned to this host. So is a key that this host created for a
-    member, which may have run on another host at that time. If the host's address has changed, all its keys get the new
-    address.
+    Entries that were registered while their host was unknown are assigned to this host. So is a key that this host
+    created for a member, which may have run on another host at that time. If the host's address has changed, all its
+    keys get the new address.
     """
     previous_hosts = {entry.host for entry in registry.recipients if entry.key in keys}
     own = {key.public for key in keys}
@@ -224,8 +226,8 @@ def registry_with_host_address(
 def registry_with_hosts_revoked(registry: Registry, hosts: Collection[str], chunkds: Collection[str]) -> Registry:
     """Return the registry with all keys revoked for the hosts that have one of these addresses or chunk daemons.
 
-    A node's name serves as the address of a key whose host is unknown. Nothing changes if the keys of these daemons
-    were already revoked, because a replacement host may have the same address.
+    For a key whose host is unknown, the node's name is matched instead of an address. If the keys of these daemons were
+    already revoked, nothing changes, because the address may now belong to a replacement host.
     """
     theirs = [entry for entry in registry.entries if entry.key.name in chunkds]
     if theirs and all(entry.revoked for entry in theirs):
@@ -236,11 +238,11 @@ def registry_with_hosts_revoked(registry: Registry, hosts: Collection[str], chun
 
 
 def may_replace_registry(known: Registry, offered: Registry, sender: NodeKey) -> bool:
-    """Return whether a host should accept the registry that a peer offers, replacing the `known` one."""
+    """Return whether a host should accept the registry of node keys that a peer offers, replacing the `known` one."""
     if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
-    # While the registry is not enforced, check only the sender, not the signature: this host may not yet have the key
-    # of any node that signs registries.
+    # While the node key registry is not enforced, check only who sent the new registry, not its signature: this host
+    # may not yet have the key of any node that signs registries.
     if not known.enforced:
         return known.trusts_key(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}

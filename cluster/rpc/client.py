@@ -243,9 +243,9 @@ class Channel:
         return self._session is not None and not self._session.queue.is_empty
 
     def send_one_way_if_queue_empty(self, method: int, body: bytes) -> None:
-        """Send a short one-way message, unless other frames are waiting.
+        """Send a short one-way message, unless other frames are waiting to be sent.
 
-        Another thread may call this while it keeps the event loop blocked.
+        Another thread may call this, provided that it keeps the event loop blocked during the call.
         """
         if self._session is not None:
             self._session.queue.send_if_queue_empty(encode(Kind.ONE_WAY, method, 0, body))

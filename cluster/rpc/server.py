@@ -437,7 +437,8 @@ class _Session:
     def _call_inline_handler(
         self, handler: Callable[[Request, Reply], None], request: Request, request_id: int
     ) -> bool:
-        """Run an inline handler. Return False if it raised WouldBlock, which defers the request to a task."""
+        """Run an inline handler, which handles a request directly, without a task of its own. Return False if it raised
+        WouldBlock, which defers the request to a task."""
         reply = Reply(self, request_id)
         self.replies[request_id] = reply
         try:

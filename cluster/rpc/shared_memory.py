@@ -30,8 +30,8 @@ class SharedMemory(mmap.mmap):
     file: int
 
     def __new__(cls, size: int) -> Self:
-        """Allocate `size` bytes of shared memory. Raises OSError, also if the system does not allow sealed memory
-        files."""
+        """Allocate `size` bytes of shared memory. Raises OSError, also if the system cannot protect memory files
+        against shrinking (file sealing)."""
         file = create_memory_file()
         try:
             os.ftruncate(file, size)
@@ -70,8 +70,8 @@ class SharedMemory(mmap.mmap):
 
 
 def create_memory_file() -> int:
-    """Create an empty anonymous file in memory and return its descriptor. Sealing it needs Linux 3.17. Raises
-    OSError."""
+    """Create an empty anonymous file in memory and return its descriptor. Protecting it against shrinking (file
+    sealing) needs Linux 3.17. Raises OSError."""
     with suppress(AttributeError, OSError):  # an old C library or kernel lacks memfd_create
         return check_libc_result(libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
     name = f"/dev/shm/trilith-{os.urandom(16).hex()}"  # noqa: S108 - unpredictable, and opened exclusively
@@ -83,7 +83,8 @@ def create_memory_file() -> int:
 def map_passed_file(fd: int, size: int, offset: int = 0) -> mmap.mmap:
     """Map `size` bytes of another process's shared memory read-only, starting at the page-aligned `offset`.
 
-    Raises Refused (BadMemory) if the descriptor is not sealed shared memory of sufficient size.
+    Raises Refused (BadMemory) unless the descriptor is shared memory that is large enough and is sealed against
+    shrinking.
     """
     try:
         if not fcntl.fcntl(fd, _F_GET_SEALS) & _F_SEAL_SHRINK:

@@ -42,8 +42,8 @@ Even a slow link must be able to carry this amount within `timings.transfer_idle
 """
 
 _TRANSFER_BUFFER_RANK = 16
-"""Under a memory limit, socket buffers shrink as more connections open. A bulk transfer gets the buffer size of the
-n-th client connection, with n being this value."""
+"""Under a memory limit, each additional connection gets smaller socket buffers. A bulk transfer always gets the buffer
+size that a client connection would get with this many connections open."""
 
 _TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
@@ -157,7 +157,7 @@ class Connection:
     async def receive_into(self, view: memoryview, *, waited: bool = False) -> int:
         """Receive at least one byte into `view` and return the count, or 0 at the end of the stream.
 
-        Pass `waited` if a checkpoint has just run, to skip another one.
+        Pass `waited` if the task has just yielded to trio's scheduler (a checkpoint), so that it does not yield again.
         """
         if not waited:
             await trio.lowlevel.checkpoint_if_cancelled()

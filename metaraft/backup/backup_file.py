@@ -59,9 +59,9 @@ _decode_key = msgspec.msgpack.Decoder(AccessKey).decode
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """Describes a backup: the rows of cluster `cluster_id` after the log entry `index` of `term` was applied.
 
-    `revision` is the newest revision of the default space. `size` and `blake3` (hex) describe the database file. `rows`
-    is the number of replicated rows, and `set_hash` (hex) is their checksum. `version` is the version of Trilith that
-    wrote the file.
+    `revision` is the newest revision of the default space (deduplication namespace). `size` and `blake3` (hex) describe
+    the database file. `rows` is the number of replicated rows, and `set_hash` (hex) is their checksum. `version` is the
+    version of Trilith that wrote the file.
     """
 
     cluster_id: str
@@ -161,13 +161,13 @@ def find_mirror_log_offset(descriptor: int) -> int:
 
 
 def encode_host_settings_section(packed: bytes) -> bytes:
-    """Encode the section of a backup file that follows the database and holds the host's packed settings."""
+    """Encode the section of a backup file that follows the database and holds the host's settings."""
     data = packed + _SETUP_END.pack(len(packed), _SETUP_MAGIC)
     return bytes(-len(data) % FOOTER_BYTES) + data
 
 
 def read_packed_host_settings(file: Path) -> bytes:
-    """Return the host's packed settings from a backup file, or empty bytes if it has none.
+    """Return the encoded settings of the host from a backup file, or empty bytes if it has none.
 
     Raises the same errors as `read_manifest`.
     """

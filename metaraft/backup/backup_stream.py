@@ -154,7 +154,7 @@ class BackupServer:
 
         try:
             return await run_with_background_task(send_progress, create)
-        except ExceptionGroup as errors:  # only the task that sends the progress raises in a group
+        except ExceptionGroup as errors:  # only the task that sends progress reports raises an ExceptionGroup
             raise next(leaf_exceptions(errors)) from None
 
     async def _send_snapshot_file(

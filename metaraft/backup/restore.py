@@ -145,7 +145,8 @@ def _clear_running_and_failed_backups(rows: Rows, space: int) -> None:
 
 
 def mark_subscription_gaps(rows: Rows, space: int, backup_ms: int) -> None:
-    """Mark a gap in each change feed subscription, because its target may have seen changes that the backup lacks."""
+    """Record in each change feed subscription that events may be missing (a gap), because its target may have received
+    changes that the backup lacks."""
     for feed in list(feeds_from_bucket_id(rows, space)):
         for one in subscriptions_of(rows, space, feed.bucket_id):
             earlier = one.gap or FeedGap("restored", backup_ms, backup_ms)

@@ -49,8 +49,8 @@ class RecordedBackupRun:
     steps: Callable[[], int] = int
 
     async def confirm_chunks_protected_from_gc(self) -> None:
-        """Report the backup's progress, and so confirm that its chunks have been protected from garbage collection
-        until now.
+        """Report the backup's progress to the cluster. If the report is accepted, the backup's chunks have been
+        protected from garbage collection until now.
 
         After that, an unreadable chunk is known to be lost and not just collected. Raises Refused (BackupEnded) if the
         cluster has ended the run, and the metadata client's errors if they persist for `BACKUP_REPORT_TIMEOUT_MS`.
@@ -140,7 +140,7 @@ async def run_recorded_backup[T](
                 partial(_report_progress_until_stalled, run, NO_PROGRESS_TIMEOUT_S if full else math.inf),
                 partial(work, run),
             )
-        except ExceptionGroup as errors:  # only the task that renews the record raises in a group
+        except ExceptionGroup as errors:  # only the task that renews the backup's record raises an ExceptionGroup
             raise next(leaf_exceptions(errors)) from None
         code = message = ""
     except TrilithError as error:

@@ -230,7 +230,8 @@ class _BackupDownload:
 async def download_snapshot(
     pool: TransferPool, name: str, at_least: int, descriptor: int, watcher: ProgressListener, setup: bytes = b""
 ) -> SnapshotInfo:
-    """Download a member's snapshot that contains the entry `at_least`, and write it and `setup` to the start of a file.
+    """Download a member's metadata snapshot that includes the log entry `at_least`. Write the snapshot and the host
+    configuration `setup` to the start of a file.
 
     Raises NoLocalSpace if it does not fit, the member's error if the member refuses, OutcomeUnknown if the connection
     breaks, Corrupt (CopyDamaged) if the data is wrong, and OSError if the drive fails.

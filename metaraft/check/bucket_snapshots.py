@@ -106,14 +106,15 @@ def _label_index_matches_snapshots(rows: Reader, bucket: Bucket, snapshots: list
 
 
 def _is_revision_pending_cleanup(timeline: Timeline, ended: int) -> bool:
-    """Return whether the cleanup of preserved rows has yet to examine the rows that were preserved at the revision
-    `ended`."""
+    """Return whether cleanup has yet to examine the rows (old values kept for bucket snapshots) that were preserved at
+    the revision `ended`."""
     after, through = timeline.sweep or (0, 0)
     return after < ended <= through or (bool(timeline.eras) and ended > timeline.floor)
 
 
 def _iter_preserved_rows(rows: Reader, bucket: Bucket) -> Iterator[tuple[bytes, int, Version | None]]:
-    """Yield (row key, revision that wrote the row, version) for each preserved row of a bucket.
+    """Yield (row key, revision that wrote the row, version) for each preserved row of a bucket: an old row that is kept
+    for its snapshots or history.
 
     The version is None for a row that preserves only attributes (`PREVIOUS`).
     """

@@ -31,7 +31,7 @@ def find_feed_errors(rows: Reader, space: int) -> Iterator[str]:
 
 
 def find_errors_in_feed(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
-    """Yield a phrase for each inconsistency in the changes and subscriptions of one feed."""
+    """Yield a short description of each inconsistency in the changes and subscriptions of one change feed."""
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if feed.state != "deleted" and (feed.state == "on") != (feed.switched or feed.edges or bool(subscriptions)):
         yield f"is {feed.state}, which does not match its settings and its {len(subscriptions)} subscriptions"

@@ -58,9 +58,10 @@ def _iter_versions_and_uploads(rows: Reader, space: int) -> Iterator[tuple[bytes
 
 
 def _use_counter_names(row: Version | Upload, until_ms: int) -> Iterator[str]:
-    """Yield the names of the use counters that a version or an upload contributes to.
+    """Yield the names of the named (KMS) key use counters that a version or an upload contributes to.
 
-    A retention that ends after the recorded `until_ms` is not counted, so that the check reports it as a mismatch.
+    An Object Lock retention that ends after the recorded `until_ms` is not counted, so that the check reports it as a
+    mismatch.
     """
     if isinstance(row, Upload):
         yield "uploads"

@@ -69,8 +69,8 @@ _SPACE_PREFIX_BYTES = len(space_key(0))
 
 
 def find_wrong_counters(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
-    """Recompute all reference counts, usage counters and indexes of a space, and return those whose stored values are
-    wrong."""
+    """Recompute all reference counts, usage counters and indexes of a space (deduplication namespace), and return those
+    whose stored values are wrong."""
     usage = _UsageSums()
     sums: Counter[bytes] = Counter()
     for scheme_and_id in _iter_chunk_references(rows, space, usage):
@@ -142,8 +142,8 @@ def _scan_space_rows(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[byt
 
 
 def _iter_stored_reference_counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
-    """Yield the scheme and id, encoded as in the row key, and the stored reference count of each chunk, fragment and
-    stripe."""
+    """Yield a pair for each chunk, fragment and stripe: its redundancy scheme and id, encoded as in the row key, and
+    its stored reference count."""
     for key, value in _scan_space_rows(rows, space, Kind.CHUNK):
         yield key[_SPACE_PREFIX_BYTES:], decode_chunk(value).count
     for key, value in _scan_space_rows(rows, space, Kind.STRIPE):
@@ -151,8 +151,8 @@ def _iter_stored_reference_counts(rows: Reader, space: int) -> Iterator[tuple[by
 
 
 def _iter_chunk_references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
-    """Yield the encoded scheme and id of the referenced chunk, once for each reference. Also add the live versions to
-    `usage`."""
+    """Yield the encoded redundancy scheme and id of the referenced chunk, once for each reference. Also add the live
+    versions to `usage`."""
     for key, value in chain(_scan_space_rows(rows, space, Kind.VERSION), _scan_space_rows(rows, space, Kind.PAST)):
         version = decode_version(value)
         if usage is not None and key[0] == Kind.VERSION:

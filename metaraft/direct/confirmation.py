@@ -125,7 +125,8 @@ class LeaderConfirmation:
         counted = [member.channel for member in members]
         calls = []
         if current.queries:
-            # The leader's response replaces its Raft state from shared memory, so that it is not counted twice.
+            # The leader's response replaces the Raft state that the leader published in shared memory, so that the
+            # leader is not counted twice toward the majority.
             if leader in counted:
                 del notices[counted.index(leader)]
             current.notices, counted = [None, *notices], [leader, *counted]

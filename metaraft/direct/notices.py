@@ -39,7 +39,7 @@ NOT_OFFERED = -1
 QUERIES_MAX = 128
 """The maximum number of queries in one FIND request. This is a few milliseconds of work."""
 
-_KEY_BYTES = 1024  # size of the bitmap of key hashes; a busy follower lacks a few hundred writes
+_KEY_BYTES = 1024  # size of the bitmap of recently changed keys; a busy follower lags by a few hundred writes
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
@@ -88,8 +88,8 @@ class DirectReadOffer(msgspec.Struct, frozen=True, array_like=True):
 
 
 type Answer = tuple[bytes, int, Subjects]
-"""The answer to a query: the encoded result, the current access revision, and the subjects whose permissions have
-changed since the query's access revision."""
+"""The answer to a query: the encoded result, the current revision of the access rules, and the users, keys and buckets
+(subjects) whose permissions have changed since the revision that the query carried."""
 
 
 class FindResponse(msgspec.Struct, frozen=True, array_like=True):
@@ -178,8 +178,8 @@ def decode_notice(data: bytes) -> Notice | None:
 
 @lru_cache(maxsize=8)
 def quorum_size_if_readable(*notices: Notice | None) -> int:
-    """Return the quorum size that the first member whose database may be read has published, or 0 if there is no such
-    member."""
+    """Return the quorum size published by the first member whose database may be read directly, or 0 if there is no
+    such member."""
     return next((notice.majority for notice in notices if notice and notice.applied != NOT_OFFERED), 0)
 
 
@@ -188,7 +188,7 @@ def find_confirmed_leader(notices: Sequence[Notice | None], not_before: float) -
     membership a majority shares, or None.
 
     Each notice must come from a different member. Notices older than `not_before` are ignored, so that a hung member
-    fails reads just as it fails writes.
+    makes reads fail just as it makes writes fail.
     """
     position, at = _find_leader_and_confirmation_time(*notices)
     return position if at >= not_before else None

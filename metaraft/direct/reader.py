@@ -75,16 +75,16 @@ RETRY_S = 10.0
 """Backoff after a member has refused direct reads, or after its database could not be opened."""
 
 WAIT_S_MAX = 1.5
-"""How long a direct read waits for uncached pages or for another member. After this, the leader can still answer in
-time."""
+"""How long a direct read (one that bypasses Raft) waits for uncached pages or for another member. The limit leaves
+enough time to send the query to the leader instead."""
 
 SLOW_PATH_BACKOFF_S = 2.0
-"""How long one way of serving direct reads is avoided after it has been too slow."""
+"""After one way of serving direct reads (reads that bypass Raft) has been too slow, it is avoided for this long."""
 
 LISTINGS = frozenset({ListObjects, ListVersions, FindObjects, ListUploads, ListParts})
 
 LOOKUPS = frozenset({GetBucket, GetBucketSetting, GetParts, GetHolders, GetStripes, GetUpload, CheckQuota})
-"""The short queries that are read directly if the local database is up to date, and sent to the leader while it
+"""The short queries that are read directly from the local database if it is up to date, and sent to the leader while it
 lags."""
 
 type DirectReadResult = tuple[QueryResult, int, Subjects]
@@ -143,8 +143,8 @@ class DirectReader:
             )
             await confirmed.ended.wait()
             members, notices = confirmed.members, confirmed.notices
-            # Listings judge the age of the members' Raft states as of the start of their leader check, because they run
-            # one after the other and those states age meanwhile.
+            # For listings, the age of the members' published Raft states is measured at the start of the leader check,
+            # because the listings run one after the other and those states would grow too old meanwhile.
             not_before = confirmed.not_before if kind in LISTINGS else self._clock() - self._age_s_max
         if type(query) is GetObject:
             at = find_readable_local_member(notices, len(members), query.key, not_before)
@@ -205,7 +205,8 @@ class DirectReader:
             return None
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
-        # Discard the result if the member has exited: its next process has another lock table and reuses pages.
+        # Discard the result if the member has exited: its next process has a new LMDB lock table, so it may have
+        # overwritten the pages that were being read.
         return None if self._connections.poll(0) else found
 
     def _get_object(self, rows: GapVerifyingReader, query: GetObject, space: int, known: int) -> DirectReadResult:
@@ -239,7 +240,8 @@ class DirectReader:
         await confirmed.ended.wait()
         if not is_leader_answer_current(confirmed.notices, query.key, self._clock() - self._age_s_max):
             return None
-        if not confirmed.answers:  # the leader's database is not cached, so avoid this path for a while
+        # The leader's database is not in its page cache, so avoid sending it direct reads for a while.
+        if not confirmed.answers:
             self._finds_from = trio.current_time() + SLOW_PATH_BACKOFF_S
         if position >= len(confirmed.answers):
             return None
@@ -282,8 +284,8 @@ class DirectReader:
         return ((), []) if self._connections.poll(0) else (tuple(self._members), notices)
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member behind a channel for direct reads until cancelled: read its database if it is on this host,
-        and otherwise request its Raft state."""
+        """Until cancelled, use the member behind a channel for direct reads, which query a database file instead of
+        sending an RPC. If the member is on this host, read its database; otherwise only request its Raft state."""
         self._confirmation.channels.append(channel)
         try:
             while self._config.limits.direct_read_bytes_max:

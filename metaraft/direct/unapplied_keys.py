@@ -15,8 +15,8 @@ from metaraft.direct.notices import ALL_KEYS, key_to_bitmap
 from metaraft.protocol.envelope import DecodedBatch
 
 APPLIED_ENTRIES_KEPT = 256
-"""The number of already applied entries whose keys are remembered, for readers of a follower's database, which lags by
-about 0.1 s."""
+"""For this many already applied log entries, remember which keys they changed. Readers of a follower's database need
+this, because that database lags by about 0.1 s."""
 
 
 class UnappliedKeys:

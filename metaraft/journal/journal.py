@@ -62,7 +62,8 @@ type Data = bytes
 """An alias of `bytes`, needed because the property `Journal.bytes` shadows the built-in type inside the class."""
 
 _LOCK_NAME = "lock"
-# Zeros written ahead of the records; writing them takes about as long as a few syncs of a small batch.
+# How many zero bytes are written ahead of the journal's records. Writing them takes about as long as a few syncs of a
+# small batch.
 _ZERO_PADDING_BYTES = 256 * KIB
 _PENDING_BYTES_MAX = 2 * GIB  # a record stores its distance from the start of its batch in 32 bits
 
@@ -153,8 +154,8 @@ class Journal:
     def open_read_only(cls, directory: Path, *, cluster_id: str, slot: int, limits: Limits) -> Self:
         """Open the journal for reading only, as it is stored on the drive, without locking or recovering it.
 
-        The records of sealed segments are not read. The caller must not change the journal. Raises the same errors as
-        `open`, and OSError if the drive fails.
+        The records of sealed (completed) segments are not read. The caller must not change the journal. Raises the same
+        errors as `open`, and OSError if the drive fails.
         """
         disk = ReadOnlyDisk()
         for newest in list_segment_sequences(disk, directory)[-1:]:
@@ -278,7 +279,8 @@ class Journal:
             return self._index.first_index_from_segment(kept[max(0, count - 1)])
 
     def verify_segments_from_index(self, index: int) -> None:
-        """Verify the checksums of the sealed segments that have entries from `index` on. Blocks; call it in a thread.
+        """Verify the checksums of the sealed (completed) segments that have entries from `index` on. Blocks; call it in
+        a thread.
 
         Raises Corrupt (JournalRot) if a record is invalid, and JournalFailed if the drive fails.
         """
@@ -537,7 +539,8 @@ class Journal:
         successor = None
         if ends_segment:
             successor = self._start_next_segment()
-            # No MARK record needed: the new segment's existence proves that the old segment was synced.
+            # No MARK record is needed to prove that the old segment was synced: the existence of the new segment proves
+            # it.
             self._marked = True
         else:
             segment.end = self._tail
@@ -574,7 +577,8 @@ class Journal:
         return segment, data
 
     def _write_batch(self, batch: _WriteBatch) -> None:
-        """Write and sync the batch. If the segment is full, also create the next segment and seal the full one."""
+        """Write and sync the batch. If the journal segment is full, also create the next segment, and mark the full one
+        as complete with a SEAL record."""
         disk, segment, fd = self._disk, batch.segment, batch.segment.fd
         assert fd is not None
         data = b"".join(batch.pieces)

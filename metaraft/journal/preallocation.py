@@ -68,8 +68,8 @@ def journal_bytes_needed(message: Message) -> int:
 def filter_messages_that_fit(
     inbox: Iterable[tuple[int, str, Message]], journal: Preallocation, database: Preallocation
 ) -> list[tuple[int, str, Message]]:
-    """Return the messages that fit in the remaining preallocated space. The others are treated as lost in the
-    network."""
+    """Return the Raft messages that fit in the member's remaining preallocated disk space. The others are treated as
+    lost in the network."""
     left, accepted = journal.left - journal.reserved_bytes, []
     for slot, incarnation, message in inbox:
         size = journal_bytes_needed(message)

@@ -148,8 +148,8 @@ class RecordCodec(NamedTuple):
             at = end
 
     def read_window(self, read: Read, position: int, wanted: int, stop: int) -> bytes:
-        """Read `wanted` bytes at `position`, or the entire record there if it claims to be longer and to end by
-        `stop`."""
+        """Read `wanted` bytes at `position`. If the record that starts there has a longer length in its header, and
+        ends by the offset `stop`, read that entire record instead."""
         window = read(min(wanted, stop - position), position)
         length = self.peek_record_length(window, 0, position) if len(window) >= RECORD_BYTES else None
         return read(length, position) if length is not None and len(window) < length <= stop - position else window
@@ -168,7 +168,8 @@ class RecordCodec(NamedTuple):
             start = record.end
 
     def find_record_proving_sync(self, read: Read, bad: int, stop: int) -> Record | None:
-        """Return a valid record after offset `bad` which proves that the bytes at `bad` had been synced, or None."""
+        """Return a valid record after offset `bad` which proves that the invalid bytes at `bad` had been synced, or
+        None. Such a record shows that those bytes are corrupt, and not just an unfinished write."""
         return next(
             (record for record in self.search_records(read, bad, stop, _WINDOW_BYTES) if record.synced > bad), None
         )

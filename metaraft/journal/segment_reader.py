@@ -92,7 +92,8 @@ class SegmentReader:
 
 
 def _find_entry_offset(segment: Segment, read: Read, run: EntryRun, index: int) -> int:
-    """Find the file offset of an entry of `run` by bisection.
+    """Find the file offset of a log entry by binary search. `run` is the range of entries with one segment and term
+    that contains it.
 
     If the entry is corrupt, return the end of the last valid entry before it. Truncated entries after the run cannot
     mislead the search: a later entry with this index or a lower one would have truncated the wanted entry too.

@@ -67,7 +67,7 @@ class JournalOwner(NamedTuple):
 class Segment:
     """A segment file of the journal.
 
-    * `end`: the offset where the records end and the seal follows.
+    * `end`: the offset where the records end. The seal, a marker that confirms the preceding records, follows there.
     * `fd`: the file descriptor if this is the active segment, otherwise None.
     * `padded`: the offset up to which zeros were written.
     * `offset`: the total length of the earlier segments, counted from the oldest one that this process has seen.
@@ -182,7 +182,8 @@ def prepare_next_segment(
 
 
 def encode_vote_field(voted_for: int | None) -> int:
-    """Encode a vote as the `index` field of a VOTE record: the slot plus one, or 0 for no vote."""
+    """Encode a Raft vote as the `index` field of a VOTE record: the candidate's slot (member number) plus one, or 0 for
+    no vote."""
     return 0 if voted_for is None else voted_for + 1
 
 
@@ -272,7 +273,7 @@ def replay_segments(disk: Disk, directory: Path, owner: JournalOwner, *, skim: b
 
 
 def verify_sealed_segment(disk: Disk, segment: Segment) -> None:
-    """Verify the checksums of all records of a sealed segment.
+    """Verify the checksums of all records of a sealed (completed) journal segment.
 
     Raises Corrupt (JournalRot) if a record is invalid, and OSError if the drive fails.
     """
@@ -293,7 +294,8 @@ def read_journal_owner(disk: Disk, directory: Path) -> JournalOwner | None:
 
 
 def read_incarnation(disk: Disk, directory: Path) -> str:
-    """Return the owner's incarnation from the oldest segment's header.
+    """Return the incarnation (the id of a member's data) of the member that owns the journal, from the oldest segment's
+    header.
 
     Return the empty string if that header is missing or invalid, which `recover` then reports.
     """
@@ -395,7 +397,8 @@ class _ReplayState:
 def _replay_older_segment(
     disk: Disk, segment: Segment, successor: Segment, replay: _ReplayState, *, skim: bool
 ) -> bool:
-    """Replay a segment other than the newest, and return whether it is sealed. All its records must be valid."""
+    """Replay a journal segment other than the newest, and return whether it ends with a seal (the marker that confirms
+    its records). All its records must be valid."""
     with _open_file(disk, segment.path) as fd:
         read, end = partial(disk.read, fd), successor.header.previous_end
         if skim and successor.header.previous_runs:
@@ -420,7 +423,8 @@ def _replay_newest_segment(disk: Disk, segment: Segment, replay: _ReplayState) -
 
 
 def _replace_segment_with_synced_copy(disk: Disk, segment: Segment, spare: int) -> bool:
-    """Replace the newest segment with a synced copy that ends with a MARK record, so that all of it is durable.
+    """Replace the newest journal segment with a synced copy, so that all of it is durable. The copy ends with a MARK
+    record, which proves that the earlier bytes were synced.
 
     Return False if the disk has too little free space for the copy.
     """
@@ -446,10 +450,10 @@ def _replace_segment_with_synced_copy(disk: Disk, segment: Segment, spare: int) 
 
 
 def _rewrite_segment_in_place(disk: Disk, segment: Segment) -> None:
-    """Make the newest segment durable without using additional space, and end it with a MARK record.
+    """Make the newest journal segment durable without using additional space, and end it with a MARK record.
 
-    All bytes after its end are overwritten with zeros, so that a record of a torn batch cannot become valid again
-    behind a new record.
+    All bytes after its last record are overwritten with zeros, so that a leftover record of a partly written batch
+    cannot become valid again when a new record is written in front of it.
     """
     fd, end = disk.open(segment.path), segment.end
     try:

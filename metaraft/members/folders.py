@@ -1,7 +1,7 @@
 """Locks and renames a member's folder for the operator's commands, and creates the folder of a replacement member.
 
-Nothing is deleted. A replacement's folder is created completely or not at all, and only once per incarnation. All
-functions block.
+Nothing is deleted. A replacement's folder is created completely or not at all, and only once per incarnation (the id of
+a member's data). All functions block.
 """
 
 import contextlib

@@ -39,7 +39,7 @@ class MemberListing(msgspec.Struct, frozen=True):
     """One member as `trilith member list` shows it.
 
     `state` is voter, learner (no vote yet), joining (added, but not counted for the quorum yet) or stranger (the
-    process that responds is not the incarnation that the slot is assigned to).
+    process that responds has a different data id, or incarnation, than the membership records for this member).
     """
 
     name: str

@@ -69,7 +69,8 @@ async def wait_until_member_caught_up(operator: MembershipClient, slot: int) -> 
     while True:
         asked_at = trio.current_time()
         leader = await operator.wait_for_leader(LEADER_TIMEOUT_DURING_COPY_S)
-        # Time without a leader does not count: only a leader can tell if the member responds.
+        # Time without a leader does not count toward the timeout, because only a leader can tell whether the member
+        # responds.
         deadline += trio.current_time() - asked_at
         if slot in leader.lacking:
             if leader.lacking[slot] <= LAG_ENTRIES_MAX and await _member_knows_its_assignment(operator, slot):
@@ -108,8 +109,8 @@ def _next_change_for_removal(leader: MembersResponse, slot: int) -> Change | Non
     membership = leader.in_force
     if slot not in membership.assignments:
         return None
-    # Promote before removing. Otherwise the only voter could not leave, and a group of three voters would briefly have
-    # two.
+    # Promote joining members before removing a member. Otherwise the only voter could not leave, and a group of three
+    # voters would briefly have two.
     after = membership.with_change(RemoveSlot(slot), membership.index)
     return next_learner_promotion(after, leader.lacking) or RemoveSlot(slot)
 
@@ -132,8 +133,8 @@ async def commit_member_address(operator: MembershipClient, slot: int, address: 
 async def _apply_changes_until_done(
     operator: MembershipClient, next_change: Callable[[MembersResponse], Change | None]
 ) -> Membership:
-    """Keep requesting the change that `next_change` derives from the leader's view, until it returns None and all is
-    committed."""
+    """Keep requesting the membership change that `next_change` derives from the leader's status, until it returns None
+    and all changes are committed."""
     deadline = trio.current_time() + CHANGE_RETRY_TIMEOUT_S
     while True:
         leader = await operator.wait_for_leader()

@@ -27,8 +27,8 @@ REMOVAL_TIMEOUT_S = 300.0
 BACKOFF = Backoff(5.0, 600.0)
 
 FULL_RETRY_S = 20.0
-"""The longest wait before a mirror is tried again on a full drive, which may get free space at any time. If ten times
-the duration of the failed attempt is longer, that applies instead."""
+"""The longest wait before writing a metadata mirror is retried on a full drive, which may get free space at any time.
+After a slow attempt, the limit is ten times that attempt's duration, if that is longer."""
 
 
 class MirrorDriveScan(NamedTuple):

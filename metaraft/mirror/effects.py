@@ -1,4 +1,4 @@
-"""Classifies log entries by how much they matter to a mirror. Does no I/O."""
+"""Classifies Raft log entries by how urgently they must be written to a metadata mirror. Does no I/O."""
 
 from enum import IntEnum
 
@@ -16,8 +16,8 @@ class EntryEffect(IntEnum):
     not need it."""
     CHANGES = 1
     ERASES = 2
-    """The entry erases something, such as a key, that the mirror keeps until its next full copy (its base) is
-    written."""
+    """The log entry erases data, such as an encryption key. The mirror still contains that data until its next full
+    copy of the database (its base) is written."""
 
 
 _ROUTINE = (
@@ -73,7 +73,8 @@ _decode = msgspec.msgpack.Decoder(_BatchPrefix).decode
 
 
 def classify_log_entry_effect(entry: bytes) -> EntryEffect:
-    """Return the strongest effect among the commands in a log entry, whether or not the state machine refuses them."""
+    """Return the strongest effect that any command in a log entry has on the metadata mirror, whether or not the state
+    machine refuses the command."""
     if not is_command_batch(entry):
         return EntryEffect.CHANGES if entry[:1] == MEMBERSHIP_CHANGE_PREFIX else EntryEffect.ROUTINE
     try:

@@ -74,31 +74,32 @@ RESOLVE_INTERVAL_S = 60.0
 """How often the list of nodes on this host is determined again. A host name may fail to resolve at startup."""
 
 ENTRIES_BYTES_MIN = 64 * MIB
-"""The minimum size of a mirror's log entries before they trigger a new full copy of the database, however small the
+"""A metadata mirror gets a new full copy of the database only once its log entries reach this size, however small the
 database is."""
 
 ERASURE_DELAY_S_MIN, ERASURE_DELAY_S_MAX = 900.0, 12 * 3600.0
 ERASURE_DELAY_COPIES = 100
-"""The delay between a command that erases data and the mirror's new full copy that removes that data, as a multiple of
-the time that a full copy takes.
+"""After a command erases data, the metadata mirror still contains that data until it gets a new full copy of the
+database. This is the delay before that copy, as a multiple of the time that a full copy takes.
 
 The delay lets one copy cover additional erasures, and is bounded by `ERASURE_DELAY_S_MIN` and `ERASURE_DELAY_S_MAX`.
-The database keeps the results of commands, which may mention the erased data, for less than the minimum.
+The stored results of commands may mention the erased data, but they expire before the minimum delay ends.
 """
 
 ASSUMED_COPY_BYTES_PER_S = 64 * MIB
-"""The assumed speed of a database copy, unless `limits.snapshot_bytes_per_s` is set. It determines how long after an
-erasure of data the mirror gets a new full copy."""
+"""The assumed speed of a database copy, unless `limits.snapshot_bytes_per_s` is set. It determines how soon after a
+command erases data the metadata mirror is replaced by a new full copy without that data."""
 
 CONTINUE_FAILURES_MAX = 3
 """The number of failures of a drive after which the member stops trying to continue the mirror there, and starts a new
 mirror."""
 
 SPARE_SEGMENTS, SPARE_SHARE = 4, 16
-"""How many bytes of entries a small mirror on the member's own drive may collect before it gets a new full copy.
+"""These limit the bytes of log entries that a small metadata mirror on the member's own drive may collect before it
+gets a new full copy of the database.
 
-A copy on that drive competes with requests. So the entries may grow to `SPARE_SEGMENTS` journal segments, but to at
-most 1/`SPARE_SHARE` of the free space.
+Making a copy on that drive slows down requests, so it is postponed: the entries may grow to `SPARE_SEGMENTS` journal
+segments, but to at most 1/`SPARE_SHARE` of the free space.
 """
 
 MIRROR_SPACE_FACTOR = 2
@@ -166,7 +167,7 @@ class MirrorKeeper:
         self._current: MirrorWriter | None = None
         self._job: _MirrorBuildJob | None = None
         self._written: set[str] = set()  # random ids of the mirrors that this process has written to
-        self._useless: set[MirrorFolder] = set()  # mirrors to which no more log entries can be appended
+        self._useless: set[MirrorFolder] = set()  # metadata mirrors to which no more log entries can be appended
         self._in_the_way: MirrorFolder | None = None
         self._ahead: set[MirrorFolder] = set()
         # Mirrors whose entries conflict with the member's log, so they permanently count as newer than the member.
@@ -183,17 +184,19 @@ class MirrorKeeper:
 
     @property
     def oldest_needed_index(self) -> int:
-        """The oldest log index that the mirrors need. Compacting the log beyond it would force a new full copy."""
+        """The oldest log index that the metadata mirrors need. Compacting the log beyond it would force a mirror to
+        start over with a full copy of the database."""
         if self._stamp is None or self._unread:
             return 0
         bases = [copy.index for copy in self._copier.copies if copy.purpose == "a mirror" and copy.step == "copy"]
         return min([*bases, *(writer.end.last_index for writer in self._writers)], default=self._journal.last_index)
 
     def index_retained_for_volume_copies(self, free_bytes: int, bytes_max: int) -> int:
-        """Return the index from which the log is retained for the sake of external tools that copy the entire volume.
+        """Return the index from which the Raft log is retained for the sake of external tools that copy the entire
+        volume.
 
-        Such a tool may read the journal long after it has read the mirror, which lacked the last second of entries at
-        that time. `free_bytes` is the free space of the member's drive.
+        Such a tool may copy the metadata mirror first, when it lacks the last second of entries, and the journal much
+        later. The journal must then still have those entries. `free_bytes` is the free space of the member's drive.
         """
         limits = self._config.limits
         wanted = max(2 * limits.journal_segment_bytes, limits.journal_tail_bytes or 0)
@@ -263,7 +266,8 @@ class MirrorKeeper:
                 await self._newer.save()
 
     async def flush_for_shutdown(self) -> None:
-        """Write all committed entries to the mirror and seal it, for a clean stop.
+        """Write all committed log entries to the metadata mirror, followed by a SEAL record that confirms them, for a
+        clean stop.
 
         If the first mirror is still being created, wait a limited time for it.
         """
@@ -349,7 +353,7 @@ class MirrorKeeper:
         return drive.device == self._device
 
     def _failure_independence_rank(self, drive: MirrorDrive) -> int:
-        """Rank how independent a disk is of the member's files.
+        """Rank how unlikely a disk is to be lost together with the member's files.
 
         Return 0 for a disk next to the member's folder, 1 for a disk elsewhere on the member's drive, and 2 for another
         drive.
@@ -357,11 +361,11 @@ class MirrorKeeper:
         return int(drive.resolved.parent != self._folder.parent) if self._is_members_own_drive(drive) else 2
 
     def _needs_host_settings(self, drive: MirrorDrive) -> bool:
-        """Return whether a mirror on this drive should include the host's settings. Blocks.
+        """Return whether a metadata mirror on this drive should include the host's settings. Blocks.
 
-        The settings are left out where possible, because encrypting them loads megabytes of modules. A mirror on the
-        member's drive does not need them if the member's files, or their copies in another folder of `trilith server`,
-        are next to it: all would be lost together.
+        The settings are left out where possible, because encrypting them loads megabytes of modules. They are useless
+        in a mirror on the member's drive if the member's files, or their copies in another folder of `trilith server`,
+        are next to that mirror, because all would be lost together.
         """
         distance = self._failure_independence_rank(drive)
         return distance == 2 or (distance == 1 and not os.path.exists(drive.resolved.parent / COPY_FILE))
@@ -426,9 +430,9 @@ class MirrorKeeper:
             self._problem = ""
 
     def _must_delete_before_replacement(self, mirror: MirrorWriter) -> bool:
-        """Return whether this mirror must be deleted to make space for its replacement on the member's own drive.
+        """Return whether this metadata mirror must be deleted to make space for a new mirror on the member's own drive.
 
-        Without a replacement, its entries would eventually fill that drive.
+        If it were not replaced, the log entries appended to it would eventually fill that drive.
         """
         drive, size = mirror.drive, mirror.base_bytes + mirror.end.size
         return self._is_members_own_drive(drive) and not self._describe_drive_problem(
@@ -495,11 +499,11 @@ class MirrorKeeper:
                     async with limit_child_processes(self._config):
                         await verify_mirror_in_child(Mirror.from_folder(folder), snapshot, on_bytes)
                 if (old := self._current) is not None and copy.has_changes:
-                    # The old mirror's own task will hit and report the same error.
+                    # Ignore the error here, because the task that writes the old mirror will hit and report it too.
                     with suppress(TrilithError, OSError):
                         await old.catch_up(self._commit(), self._setup)
                 if copy.has_changes and (old is None or old.may_have_erased_data_between(first_index, snapshot.index)):
-                    # Free pages in the new copy may still contain the erased data.
+                    # Free pages in the mirror's new copy of the database may still contain the erased data.
                     await mirror.update_metadata(erased_s=time.time())
                 await self._read_settings()
                 await mirror.catch_up(self._commit(), self._setup)
@@ -535,8 +539,8 @@ class MirrorKeeper:
                 await mirror.publish_in_place_of(old)
                 await trio.lowlevel.checkpoint_if_cancelled()
             finally:
-                # After a failure, the folder has either the old or the new mirror, and writing later resumes on that
-                # mirror.
+                # After a failure, the folder has either the old or the new metadata mirror, and writing later resumes
+                # on whichever it has.
                 self._stop_writing_mirror(old)
 
     async def scrub(self) -> None:
@@ -673,8 +677,8 @@ class MirrorKeeper:
         return [] if self._newer.is_disk_unchecked_for_mirrors(drive.name) else [one for one in found if one]
 
     async def _clear_newer_flag_if_caught_up(self, drive: MirrorDrive, folder: MirrorFolder) -> None:
-        """Stop treating a mirror as newer than its member, once the member has received the mirror's entries again from
-        the other members."""
+        """Stop treating a metadata mirror as newer than its member, once the other members have resent the log entries
+        that the member had lost and the mirror still had."""
         with suppress(Corrupt, Refused, OSError):  # a damaged mirror is kept, because a recovery may need it
             _, last = await drive.run_in_thread((mirror := Mirror.from_folder(folder)).read_last_record)
             if last.index > self._store.applied:
@@ -725,8 +729,8 @@ class MirrorKeeper:
         if mirror.metadata.is_ahead or (
             is_earlier and (is_foreign or self._newer.is_mirror_newer_than_member(drive.name, folder.path, index))
         ):
-            # The member's folder was reset to an older state, or either the member or the mirror is from a fork. The
-            # mirror may have the only copy of some changes.
+            # The member's folder was reset to an older state, or either the member or the mirror is from a diverged
+            # copy (a fork) of the cluster. The mirror may have the only copy of some changes.
             self._ahead.add(folder)
             await mirror.update_metadata(is_ahead=True)
         elif self._journal.term_at(index) != term or is_foreign:
@@ -744,10 +748,11 @@ class MirrorKeeper:
         ]
         if last_data is None:
             return histories_conflict(own, [end])
-        # Compares the entry's data as well as its index and term, because a forked cluster may use the same index and
-        # term.
+        # Compare the entry's data as well as its index and term, because a diverged copy (a fork) of the cluster may
+        # use the same index and term.
         if self._journal.term_at(last_data.index) == last_data.term:
-            # An applied entry may be damaged, or may be compacted at this moment.
+            # Reading an applied log entry can fail, because it may be damaged, or log compaction may be removing it at
+            # this moment.
             with translate_disk_errors(), suppress(Corrupt, IndexError):
                 own.append(fingerprint_log_entry(self._journal.entry(last_data.index)))
         return histories_conflict(own, [end, fingerprint_log_entry(last_data)])

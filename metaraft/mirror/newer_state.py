@@ -91,27 +91,30 @@ class NewerMirrorTracker:
         self._records = {name: one for name, one in self._records.items() if name in disks}
 
     def is_disk_unchecked_for_mirrors(self, disk: str) -> bool:
-        """Return whether the drive has not been checked for mirrors yet, or the saved state may still say so."""
+        """Return whether the drive has not been checked for metadata mirrors yet, or may still be listed as unchecked
+        in the saved state."""
         return disk in self._unread_in_file or disk in _unread_drive_names(self._records)
 
     def is_mirror_newer_than_member(self, disk: str, mirror: Path, last_index: int) -> bool:
-        """Return whether a mirror from an earlier run has entries that the member has lost."""
+        """Return whether a metadata mirror, written before the member last started, has log entries that the member has
+        lost."""
         record = self._records.get(disk, _DriveRecord())
         known = self._index_at_start if record.index is None else record.index
         return last_index > known or any(Path(one).name == mirror.name for one in record.ahead)
 
     def record_matching_mirror(self) -> None:
-        """Stop waiting for the drives that could not be read since this process started, because a mirror on another
-        drive matches the journal.
+        """Stop waiting for the drives that became unreadable only since this process started, because a metadata mirror
+        on another drive matches the journal.
 
-        Drives that earlier processes could not read are still awaited, because the match proves nothing about those
-        runs.
+        Drives that the member's earlier processes could not read are still awaited, because the match proves nothing
+        about what those processes wrote.
         """
         for disk in self._missed_now & self._records.keys():
             self._records[disk] = replace(self._records[disk], awaited_since_s=None)
 
     def record_drive_mirrors_checked(self, disk: str, ahead: Collection[Path]) -> None:
-        """Record that all mirrors on a drive have been compared with the journal. `ahead` lists the newer ones."""
+        """Record that all metadata mirrors on a drive have been compared with the member's journal. `ahead` lists the
+        mirrors that are newer than the journal."""
         self._records[disk] = _DriveRecord(ahead=tuple(map(str, ahead)))
         if not ahead:
             del self._records[disk]

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 
 class CandidateDisk(NamedTuple):
-    """A possible disk for a mirror: its name, its drive, the slots with a mirror on it, and whether this member can use
-    it."""
+    """A possible disk for a metadata mirror: its name, its drive, the slots of the members that have a mirror on it,
+    and whether this member can use it."""
 
     name: str
     device: str
@@ -40,7 +40,8 @@ def choose_mirror_disk(
         return min(suitable, key=lambda one: (load[one.device], one.name != current_disk, one.name))
 
     for other in set(local_slots) - {other for _, other in others}:
-        # The other member has no mirror yet either, and its lower slot gives it the first choice of disk.
+        # The other member has no mirror yet either, and its lower slot (member number) gives it the first choice of
+        # disk.
         if other < slot and not current_disk:
             load[least_loaded_disk().device] += 1
     return least_loaded_disk().name

@@ -77,7 +77,7 @@ class Mirror:
         return self.folder / BASE
 
     def read_host_settings(self) -> bytes:
-        """Return the packed settings of the member's host, or empty bytes if the mirror has none.
+        """Return the encoded settings of the member's host, or empty bytes if the mirror has none.
 
         Raises OSError if the file cannot be read.
         """

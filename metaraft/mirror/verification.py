@@ -35,7 +35,7 @@ _CHILD_EXIT_TIMEOUT_S = 1.0  # timeout for the child's exit; a process that wait
 _PROGRESS_BYTE = b"\0"  # the byte that the child writes to stdout for each MiB of progress
 _NICENESS = 10
 _CHILD_BYTES = 24 * MIB
-_LOCK_TIMEOUT_S = 60.0  # timeout for the host-wide lock, because another member's mirror drive may hang
+_LOCK_TIMEOUT_S = 60.0  # timeout for the host-wide lock, whose holder may be stuck on a hung mirror drive
 _LOCK_POLL_S = 0.2
 
 
@@ -60,7 +60,8 @@ def verify_mirror(mirror: Mirror, snapshot: SnapshotInfo | None = None, on_bytes
 
 @asynccontextmanager
 async def limit_child_processes(config: Config) -> AsyncIterator[None]:
-    """Take a host-wide lock so that only one member at a time runs a child process for its mirror.
+    """Take a host-wide lock so that only one member at a time runs a child process for its metadata mirror, which
+    limits memory use.
 
     The lock is skipped if each member's memory budget is large enough for a child.
     """

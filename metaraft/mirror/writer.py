@@ -34,17 +34,17 @@ WRITE_BYTES = 8 * MIB
 use."""
 
 OWN_DRIVE_ROUTINE_BYTES = 16 * KIB
-"""The size of pending routine entries, such as lease renewals, at which they are written to a mirror on the member's
-own drive. It can be small because the journal keeps that drive awake anyway."""
+"""Routine log entries, such as lease renewals, are written to a mirror on the member's own drive once this many bytes
+are pending. The value can be small because the journal keeps that drive from spinning down anyway."""
 
 _SLICE_BYTES = 128 * KIB  # bytes of entries that are read from the journal in one go, on the event loop
 
 
 class MirrorMetadata(msgspec.Struct, frozen=True):
-    """The state of a mirror that must survive a restart.
+    """The state of a metadata mirror that must survive a restart.
 
-    `verified_s` is the Unix time of the last verification. `erased_s` is the Unix time of the first entry that erased
-    something. `is_ahead` means that the mirror has entries that its member has lost.
+    `verified_s` is the Unix time of the last verification. `erased_s` is the Unix time of the first log entry that
+    erased data which the mirror still contains. `is_ahead` means that the mirror has entries that its member has lost.
     """
 
     verified_s: float = 0.0
@@ -62,9 +62,10 @@ class MirrorLogEnd(NamedTuple):
 
 
 class StoredMirror(NamedTuple):
-    """The state of a mirror as it is stored on its drive.
+    """The state of a metadata mirror as it is stored on its drive.
 
-    `offset` is where the mirror's log begins in the file `base`, or 0 if the log is in the file `entries`.
+    `offset` is where the mirror's log begins in the file `base`, after the copy of the database, or 0 if the log is in
+    the separate file `entries`.
     """
 
     header: SegmentHeader
@@ -141,8 +142,8 @@ class MirrorWriter:
         self._journal = journal
         self._pending: list[Entry] = []
         self._pending_bytes = 0
-        # The strongest `EntryEffect` among the pending entries. Starting with CHANGES forces a first write, so that the
-        # mirror's log no longer ends with the record of a clean stop.
+        # The strongest `EntryEffect` among the pending entries. It starts as CHANGES to force a first write, so that
+        # the mirror's log does not keep ending with the record of the previous clean stop.
         self._effect = EntryEffect.CHANGES
         self._setup = b""
         self._writing = trio.Lock()
@@ -169,11 +170,11 @@ class MirrorWriter:
         await self.drive.run_in_thread(_truncate_file, self._log_file, self.offset + self.end.size)
 
     async def catch_up(self, commit: int, setup: bytes, *, seal: bool = False) -> None:
-        """Write the entries up to `commit`, and the host's settings (`setup`) if they have changed.
+        """Write the log entries up to `commit` to the mirror, and the host's settings (`setup`) if they have changed.
 
-        Routine entries alone are deferred. With `seal`, everything is written and the mirror is closed for writing.
-        Raises Unavailable (EntriesMissing) if the log was compacted too far, and DiskFailed if the journal cannot be
-        read.
+        If only routine entries, such as lease renewals, are pending, the write is deferred. With `seal`, everything is
+        written and the mirror is closed for writing. Raises Unavailable (EntriesMissing) if the log was compacted too
+        far, and DiskFailed if the journal cannot be read.
         """
         began = trio.current_time()
         async with self._writing:
@@ -192,7 +193,8 @@ class MirrorWriter:
                 self._setup = setup
             if seal:
                 self.is_sealed = True
-                # Write the SEAL record separately, so that it proves that the previous write is complete.
+                # Write the SEAL record (the marker that confirms the preceding records) in a separate write, so that
+                # its presence proves that the previous write is complete.
                 await self._write_pending_entries(RecordKind.SEAL)
 
     async def update_metadata(self, **changes: object) -> None:
@@ -208,8 +210,8 @@ class MirrorWriter:
             self.folder = await self.drive.run_in_thread(lambda: self.folder.rename(is_partial=False))
 
     async def publish_in_place_of(self, old: "MirrorWriter") -> None:
-        """Publish this mirror by moving it into the folder of the `old` mirror on the same disk, and stop writing
-        `old`.
+        """Make this metadata mirror visible to readers by moving it into the folder of the `old` mirror on the same
+        disk, and stop writing `old`.
 
         The file names stay the same, so a tool that has listed the old files still finds a mirror.
         """

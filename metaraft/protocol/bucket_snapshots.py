@@ -81,8 +81,9 @@ def bucket_alias_for_past_state(bucket: Bucket, point: Point) -> str:
 
 
 def parse_alias(name: str) -> tuple[int, Point] | None:
-    """Return the bucket id and the point that an alias encodes, or None if `name` does not have the form of an alias.
-    The name is a valid alias only if `bucket_alias_for_past_state` returns the same name for that bucket."""
+    """Return the bucket id and the past state (snapshot or time) that a read-only bucket alias encodes, or None if
+    `name` does not have the form of an alias. The name is a valid alias only if `bucket_alias_for_past_state` returns
+    the same name for that bucket."""
     match = _ALIAS.fullmatch(name) if len(name) <= _ALIAS_CHARACTERS_MAX and name.endswith(ALIAS_SUFFIX) else None
     if match is None:
         return None

@@ -22,8 +22,8 @@ class ObjectWithMissingKey(msgspec.Struct, frozen=True):
 
 
 class NamedKeyFindings(msgspec.Struct):
-    """The problems found with named encryption keys. `wrong` describes incorrect use counts. `keyless_count` versions
-    and uploads need a missing key, and `keyless` lists the first few."""
+    """The problems found with named (KMS) encryption keys. `wrong` describes incorrect use counts. `keyless_count` is
+    the number of versions and uploads whose key is missing, and `keyless` lists the first few."""
 
     wrong: list[str] = []
     keyless_count: int = 0

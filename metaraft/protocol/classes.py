@@ -37,7 +37,8 @@ def storage_class_name(stored: Version | Upload) -> str:
 
 
 def pool_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
-    """Return the disks on which the chunks of a pool belong, excluding disks that are not in use."""
+    """Return the disks on which the chunks of a pool (the disks of a storage class) belong, excluding disks that are
+    not in use."""
     members = Zones.from_disks(disks).pool_disk_ids(pool)
     return [disk for disk in disks if disk.disk_id in members]
 
@@ -48,8 +49,9 @@ def writable_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
 
 
 def describe_disk_shortage(scheme: Scheme, disks: Collection[Disk]) -> str | None:
-    """Check that the scheme's pool has enough disks and zones to store the scheme in full, and to accept writes while
-    one zone is down. Returns a description of what is lacking, or None."""
+    """Check that the pool (the disks of a storage class) has enough disks and zones for all replicas or fragments of
+    the redundancy scheme, and to accept writes while one zone is down. Returns a description of what is lacking, or
+    None."""
     zones, writable = Zones.from_disks(disks), writable_disks(disks, scheme.pool)
     spread = Zones.from_disks(writable).count
     zones_min = ZONES_MIN if zones.count >= ZONES_MIN and scheme.disks > 1 else 1
@@ -72,7 +74,7 @@ def describe_new_disk_shortage(
     schemes: Iterable[Scheme], before: Collection[Disk], after: Collection[Disk]
 ) -> str | None:
     """Describe the first shortage of disks or zones that changing the disks from `before` to `after` would cause or
-    worsen for one of the schemes. Returns None if there is none."""
+    worsen for one of the redundancy schemes. Returns None if there is none."""
     for scheme in schemes:
         old, new = ({disk.disk_id for disk in writable_disks(disks, scheme.pool)} for disks in (before, after))
         if (reason := describe_disk_shortage(scheme, after)) and (

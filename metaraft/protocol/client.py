@@ -130,7 +130,8 @@ class DirectReads(Protocol):
         """
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member at the other end of `channel` for direct reads whenever possible. Runs until cancelled."""
+        """Whenever possible, use the member at the other end of `channel` for direct reads, which query a member's
+        database file instead of going through Raft. Runs until cancelled."""
 
 
 class MetaClient:
@@ -188,11 +189,11 @@ class MetaClient:
 
     @property
     def access_revision(self) -> int:
-        """The highest access revision that any read has returned. 0 means unknown, and access rules must not be cached
-        then.
+        """The highest revision of the access rules that any read has returned. 0 means unknown, and access rules must
+        not be cached then.
 
-        Rules that were cached at this revision may authorize a request only after a read that started after the
-        request's arrival has completed.
+        Rules cached at this revision may be outdated. They may authorize a request only once a metadata read, started
+        after the request arrived, has completed.
         """
         return self._cluster_view.access_changes.revision
 

@@ -20,8 +20,8 @@ server."""
 
 
 PAUSE_MS_MAX = 10 * 86_400_000
-"""The longest cluster downtime that counts toward expiry without an operator's confirmation (a week with both
-weekends)."""
+"""The longest cluster downtime that counts as elapsed time for expiry without an operator's confirmation. Ten days
+cover a working week and the weekends before and after it."""
 
 
 class ClockReading(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -38,8 +38,8 @@ class ClockReading(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The leader's wall clock and the counted (monotonic) time, as of the last log entry. `paused_ms` is cluster
-    downtime, which counts toward expiry but not toward retention."""
+    """The leader's wall clock and the time counted by monotonic clocks, as of the last log entry. `paused_ms` is
+    cluster downtime, which counts toward lifecycle expiry but not toward Object Lock retention."""
 
     wall_ms: int
     counted_ms: int
@@ -48,20 +48,20 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     added: ClassVar = {"paused_ms": 4}
 
     def advanced_by(self, reading: ClockReading) -> "Clock":
-        """Return the clock after a log entry with this reading has been applied."""
+        """Return the clock state after applying a log entry that carries this reading of the leader's clocks."""
         return Clock(reading.wall_ms, self.counted_ms + reading.elapsed_ms, self.paused_ms)
 
     def with_downtime_counted(self) -> "Clock":
-        """Return the clock with the cluster's downtime recorded in `paused_ms`, unless that downtime is too long. Call
-        this once the wall clock is known to be synchronized."""
+        """Return the clock with the cluster's downtime recorded in `paused_ms`, unless that downtime is too long to
+        count without an operator's confirmation. Call this once the wall clock is known to be synchronized."""
         if self.expiry_clock.unconfirmed_wall_offset_ms > PAUSE_MS_MAX:
             return self
         return Clock(self.wall_ms, self.counted_ms, max(0, self.unconfirmed_wall_offset_ms))
 
     @property
     def expiry_clock(self) -> "Clock":
-        """The clock that expires objects by lifecycle rules, and abandoned uploads. It includes the cluster's
-        downtime."""
+        """The clock by which lifecycle rules expire objects and by which abandoned uploads expire. It includes the
+        cluster's downtime."""
         return Clock(self.wall_ms, self.counted_ms + self.paused_ms)
 
     @property
@@ -102,9 +102,10 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def write_timestamp_ms(self, state_time_ms: int) -> int:
         """Return the timestamp to store for data that is written now.
 
-        This is the timestamp of the log entry (the state time), unless that is far from the later of `wall_ms` and
-        `counted_ms`. Ages are counted from the stored timestamp, so it must not be too early, whichever clock turns out
-        to be right. It also must not stay in the future after the wall clock is corrected.
+        This is the timestamp of the log entry (the state time), unless that is far from the later of two clocks: the
+        wall clock (`wall_ms`) and the time counted by the leaders' monotonic clocks (`counted_ms`). Ages are counted
+        from the stored timestamp, so it must not be too early, whichever clock turns out to be right. It also must not
+        stay in the future after the wall clock is corrected.
         """
         latest_ms = max(self.wall_ms, self.counted_ms)
         return latest_ms if abs(state_time_ms - latest_ms) > TOLERANCE_MS else state_time_ms

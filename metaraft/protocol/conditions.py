@@ -17,7 +17,7 @@ NO_CONDITION = Condition()
 
 
 class ConditionTarget(msgspec.Struct, frozen=True):
-    """The properties of a version that conditions depend on."""
+    """The properties of an object version against which a conditional request is evaluated."""
 
     etag: str
     created_ms: int

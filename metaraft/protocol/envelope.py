@@ -59,7 +59,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):
-    """One Raft entry: commands in order, with the state time and the clocks of the leader that proposed it."""
+    """One Raft entry: commands in order, with the entry's timestamp (the state time) and the clock readings of the
+    leader that proposed it."""
 
     state_time_ms: int
     envelopes: tuple[msgspec.Raw, ...]
@@ -69,8 +70,8 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 class DecodedBatch(msgspec.Struct, frozen=True):
     """A `Batch` with its commands decoded, so that a member decodes each command only once.
 
-    `has_checked_versions` means that this process proposed the batch, and has therefore already verified that each
-    envelope declares the feature level that its command needs.
+    `has_checked_versions` means that the feature levels need no second check: this process proposed the batch, and has
+    therefore already verified that each command's envelope declares the feature level that the command needs.
     """
 
     state_time_ms: int

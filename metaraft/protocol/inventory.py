@@ -19,8 +19,8 @@ INVENTORY_NAME_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 """The syntax that S3 requires for the id of an inventory."""
 
 DUE_AHEAD_MS_MAX = 8 * DAY_MS
-"""How far in the future inventory work can plausibly be due. A later due time was set by a clock that ran ahead, so
-that work is treated as due immediately."""
+"""How far in the future inventory work can plausibly be due. A later due time must have come from a clock that ran
+ahead, so that work is treated as due immediately."""
 
 type Position = tuple[str, int | None]
 """Where a listing continues: after a key, or after the version of that key with this revision."""

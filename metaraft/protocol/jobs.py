@@ -90,9 +90,9 @@ class JobScope(msgspec.Struct, frozen=True, array_like=True):
 class Counts(msgspec.Struct):
     """The number of keys that a job has processed, by outcome.
 
-    `bytes` is the total size of the created and replaced objects. `kept` counts the new keys that a restore was told to
-    keep. `plain` counts the restored objects that stay unencrypted in a bucket with default encryption, and `weaker`
-    counts the objects for which `JobScope.weakens_encryption` is true.
+    `bytes` is the total size of the created and replaced objects. `kept` counts the keys that are newer than the
+    restored state and that the restore was told to keep. `plain` counts the restored objects that stay unencrypted in a
+    bucket with default encryption, and `weaker` counts the objects for which `JobScope.weakens_encryption` is true.
     """
 
     created: int = 0
@@ -132,9 +132,9 @@ class Counts(msgspec.Struct):
 class JobStep(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The change that a job makes for one key. `key` is the name in the source.
 
-    `source` and `target` are the fingerprints (`version_fingerprint`) of the versions that the step was authorized for.
-    If `source` is empty, the target is deleted. The new version has the content, metadata, tags, encryption and storage
-    class of the source, and within one bucket also its owner and ACL.
+    `source` and `target` identify the versions that the step was authorized for, as fingerprints of their revision,
+    owner, ACL and tags (`version_fingerprint`). If `source` is empty, the target is deleted. The new version has the
+    content, metadata, tags, encryption and storage class of the source, and within one bucket also its owner and ACL.
     """
 
     key: str

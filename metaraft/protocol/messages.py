@@ -20,8 +20,8 @@ SERVICE = "metaraft"
 """Name of the service in the handshake."""
 
 NOT_AFTER_AHEAD_MS_MAX = 600_000
-"""How far a command's deadline `not_after_ms` may be ahead of the state time. The limit exists because the command's
-result is stored until that deadline."""
+"""How far a command's deadline `not_after_ms` may be ahead of the cluster clock (state time). The limit exists because
+the command's result is stored until that deadline."""
 
 QUERY_BYTES_MAX = 256 * 1024
 """The maximum size of an encoded `QueryRequest`. The largest real query lists the 640 chunks of a 5 GiB object, and has
@@ -113,7 +113,8 @@ type Role = Literal["leader", "follower", "candidate", "unreachable"]
 
 
 class CommitResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Response to COMMIT, whose body is an encoded `Envelope`: the state time of the batch, and the `Result`."""
+    """Response to COMMIT, whose body is an encoded `Envelope`. Has the cluster clock (state time) of the command's
+    batch, and the `Result`."""
 
     state_time_ms: int
     result: msgspec.Raw

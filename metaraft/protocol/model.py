@@ -31,8 +31,8 @@ DEFAULT_SPACE = 1
 DEFAULT_BUCKET = "default"
 
 STEWARD_LEASE_MS = 10_000
-"""The duration of the steward's lease, in state time. A steward that has not renewed its lease for this long may be
-replaced. The value is longer than a change of the leader takes."""
+"""The duration of the steward's lease, measured on the cluster clock (state time). A steward that has not renewed its
+lease for this long may be replaced. The value is longer than a change of the Raft leader takes."""
 
 type ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
 type ChecksumAlgorithm = Literal[
@@ -655,8 +655,9 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
     """A chunk row: the disks that hold the chunk, and its number of references (key: space, scheme, chunk id).
 
     `zero_since` is the revision at which the count fell to 0, or None while the chunk is referenced. `garbage` is set
-    when `MarkGarbage` finds `zero_since` below the horizon. The disks may already have deleted such a chunk, so only
-    new acknowledgements make it usable again. `stripe` is empty, or for a fragment the id of the chunk that it encodes.
+    when `MarkGarbage` finds `zero_since` below the garbage collection horizon. The disks may already have deleted such
+    a chunk, so it becomes usable again only when disks acknowledge storing it again. `stripe` is empty, or for a
+    fragment the id of the chunk that it encodes.
     """
 
     size: int

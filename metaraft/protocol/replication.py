@@ -27,8 +27,8 @@ class ReplicationRoute(msgspec.Struct, frozen=True, array_like=True):
 
     Delete markers are replicated only with `markers`, versions from before the rule only with `existing`, and versions
     encrypted by SSE-KMS only with `kms`. `storage_class` and `kms_key` apply to the replicas. `withholds` means that
-    the rule includes SSE-KMS versions, but its author lacks the permission to replicate them. Such versions count as
-    left out.
+    the rule includes SSE-KMS versions, but its author lacks the permission to replicate them. Such versions are not
+    sent, and the replication link counts them as left out.
     """
 
     target: str

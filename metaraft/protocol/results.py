@@ -49,7 +49,7 @@ class UploadDone(msgspec.Struct, frozen=True, tag="upload_done"):
 
 
 class PartDone(msgspec.Struct, frozen=True, tag="part_done"):
-    """The created part, without its chunks."""
+    """The result of a command that has created a part of an upload: the part, without its chunks."""
 
     number: int
     created_ms: int
@@ -116,8 +116,9 @@ class GarbageChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GarbageMarked(msgspec.Struct, frozen=True, tag="condemned"):
-    """The result of `MarkGarbage`: the chunks that this or an earlier command has marked as garbage, and the horizon
-    under which disks may delete them. `cursor` is None on the last page."""
+    """The result of `MarkGarbage`: the chunks that this or an earlier command has marked as garbage, and the garbage
+    collection horizon (a metadata revision) that the disks need in order to delete them. `cursor` is None on the last
+    page."""
 
     horizon: int
     chunks: tuple[GarbageChunk, ...]

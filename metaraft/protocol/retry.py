@@ -63,8 +63,8 @@ BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
 """Bounds of the backoff after all members were tried and none was the leader. An election takes 0.5 to 1 s."""
 
 NOT_AFTER_MARGIN_MS = 1000
-"""The margin that is added to a command's `not_after` deadline, because the actual state time may be ahead of the state
-time that the client saw last."""
+"""The margin that is added to a command's `not_after` deadline, because the cluster clock (state time) may be ahead of
+the value that the client saw last."""
 
 SYNCS_PER_REQUEST = 12
 """The number of consecutive disk syncs that one request may have to wait for. A request makes several calls, and each
@@ -119,7 +119,7 @@ class Call[T](Protocol):
 
 
 class ClusterView:
-    """A client's view of the members: which are connected, which is the leader, and the state time."""
+    """A client's view of the members: which are connected, which is the leader, and the cluster clock (state time)."""
 
     def __init__(self, slots: Sequence[int], random: Random) -> None:
         self.leader: int | None = None
@@ -168,8 +168,8 @@ class ClusterView:
         return self.accept_query_result(decode_answer(encoded), access_revision, changed)
 
     def accept_query_result(self, answer: QueryResult, access_revision: int, changed: Subjects) -> QueryResult:
-        """Record the access revision at which a query was answered, and return its result. Raises Refused or
-        Unavailable if the result is `Failed`."""
+        """Record the access revision (the version of the access rules) at which a query was answered, and return its
+        result. Raises Refused or Unavailable if the result is `Failed`."""
         if access_revision > self.access_changes.revision:
             self.access_changes = self.access_changes.extended_to_revision(access_revision, changed)
         if isinstance(answer, Failed):
@@ -263,8 +263,8 @@ class RetryState:
         raise self._final_error(None, has_quorum=has_quorum) from self._last
 
     def handle_failure(self, error: TrilithError) -> None:
-        """Handle a failed attempt by excluding its member from this round. Raises the final error if the failure cannot
-        be retried."""
+        """Handle a failed attempt by excluding its member until all other members have been tried. Raises the final
+        error if the failure cannot be retried."""
         if isinstance(error, OutcomeUnknown):
             self.may_have_happened |= self.sent.method == Method.COMMIT
         elif error.code not in _RETRYABLE:
@@ -330,8 +330,8 @@ class CommitCall[R]:
     def next(self, now: float) -> Send | Backoff:
         """Return the next step of the commit.
 
-        If the client does not know the state time yet, it first requests the state time from any member. A member's
-        state time is never ahead of the leader's by more than a pause.
+        If the client does not know the cluster clock (state time) yet, it first requests that time from any member. A
+        member's state time is never ahead of the leader's by more than a pause.
         """
         if self._not_after_ms is None:
             state_time_ms = self._members.state_time_ms(now)

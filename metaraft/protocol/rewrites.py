@@ -68,8 +68,8 @@ class StorageGoal(msgspec.Struct, frozen=True, array_like=True):
 
 
 def target_storage_format(bucket: Bucket, stored: Version | Upload) -> StorageGoal:
-    """Return the format in which a version or an upload in this bucket should be stored. An upload keeps its chunks
-    until it is completed."""
+    """Return the format in which a version or an upload in this bucket should be stored. The chunks of an upload are
+    not rewritten until the upload is completed."""
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
     encrypt = bucket.encrypts_existing and has_content and stored.encryption is None

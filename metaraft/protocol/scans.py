@@ -1,4 +1,4 @@
-"""The progress and findings that the stewards store during a repair scan of the chunks
+"""The progress and the results that the stewards store during a repair scan of the chunks
 (`metaraft.protocol.model.RepairScan`). Does no I/O."""
 
 import msgspec

@@ -22,7 +22,7 @@ seconds even while idle."""
 
 STEWARD_REST_MS_MAX = 900_000
 """The longest time by which an idle steward may extend its lease. It covers three renewal intervals of an idle steward,
-because state time may run twice as fast as real time."""
+because the cluster clock (state time) may run twice as fast as real time."""
 
 SKIPPED_ROWS_MAX = 1000
 """The maximum number of rows assigned to other stewards that one query of a work queue skips. Skipping them takes a few
@@ -66,8 +66,8 @@ NO_SHARE = Share(0, 0)
 
 
 class HeldShare(msgspec.Struct, frozen=True, array_like=True):
-    """A steward (`holder`) and its share of the work. `renewed_ms` is the state time of its last renewal, or of the end
-    of its idle pause."""
+    """A steward (`holder`) and its share of the background work. `renewed_ms` is the time, on the cluster clock, of its
+    last renewal or of the end of its idle pause."""
 
     holder: str
     share: Share

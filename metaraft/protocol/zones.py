@@ -20,7 +20,7 @@ from typing import Self
 from metaraft.protocol.model import Disk, ErasureCoded, Scheme
 
 ZONES_MIN = 3
-"""The number of zones from which a chunk must survive the loss of an entire zone."""
+"""The minimum number of zones in the cluster at which a chunk is required to survive the loss of an entire zone."""
 
 ZONES_LEVEL = 3
 """The feature level from which the state machine checks zones for durability. Older releases count only disks."""

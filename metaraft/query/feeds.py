@@ -1,5 +1,5 @@
-"""Answers the queries on change feeds: the changes after a cursor, the state of feeds and subscriptions, and watches.
-Only reads rows."""
+"""Answers the queries on change feeds: the changes after a cursor, the state of feeds and subscriptions, and watches
+(long polls for changed feeds). Only reads rows."""
 
 from bisect import bisect_left
 

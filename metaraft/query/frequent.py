@@ -46,8 +46,8 @@ from metaraft.rows.thread_reader import ThreadReader
 _SETTING_NAME_CHARACTERS_MAX = 255  # far longer than any valid setting name, but far below the size limit of a row key
 
 type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
-"""A function that answers a query. Its arguments are the rows, the space, the query and the maximum number of rows to
-scan."""
+"""A function that answers a query. Its arguments are the rows, the space (metadata partition), the query and the
+maximum number of rows to scan."""
 
 
 def with_bucket_lookup(

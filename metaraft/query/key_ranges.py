@@ -59,7 +59,8 @@ def row_range_after_marker(
         return None
     start = base + prefix
     stop = prefix_range_end(start)
-    # The greatest possible key that is not above the marker: keys have no NUL, and at most KEY_BYTES_MAX bytes.
+    # The greatest possible object key that does not sort after the pagination marker. Keys contain no NUL, and have at
+    # most KEY_BYTES_MAX bytes.
     key = marker.partition(_NUL)[0][:KEY_BYTES_MAX]
     if key:
         group = common_prefix_of_key(key, prefix, delimiter) if key.startswith(prefix) else None

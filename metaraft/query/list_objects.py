@@ -87,8 +87,8 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     """Return one page of the current objects in a bucket, reading at most `rows_max` rows."""
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     prefix, delimiter, after = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
-    # A NUL in the marker means that its common prefix was not listed yet, so the range of rows must not skip that
-    # prefix.
+    # A NUL in the pagination marker means that the marker's common prefix was not listed yet, so the range of rows must
+    # not skip that prefix.
     span = row_range_after_marker(base, prefix, b"" if b"\x00" in after else delimiter, after)
     limit = min(query.limit, LIST_LIMIT_MAX)
     if span is None or limit < 1:

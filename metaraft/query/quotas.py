@@ -45,7 +45,8 @@ def check_quota(rows: Reader, bucket: Bucket, query: CheckQuota, _rows_max: int)
 
 
 def _replaced_object_size(rows: Reader, bucket: Bucket, query: CheckQuota) -> int | None:
-    """Return the size of the object that the write would replace or repeat, or None if there is no such object."""
+    """Return the size of the existing object that the write would replace, or that it would write again, or None if
+    there is no such object."""
     key = query.key.encode()
     newest = None if invalid_object_key_reason(query.key, key) else newest_version_row(rows, bucket, key)
     if newest is None:

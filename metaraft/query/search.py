@@ -24,8 +24,8 @@ from metaraft.rows.bucket_snapshots.view import BucketView
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
 _PATTERN_CHARACTERS_PER_ROW = 16
-"""The number of characters in a search pattern that cost as much as reading one additional row. A pattern may have to
-be tried at each position of a key."""
+"""The number of characters in a search pattern that cost as much time as reading one additional row. Long patterns are
+costly because a pattern may have to be tried at each position of a key."""
 
 _KEYS_PER_DECODING = 3
 """The cost of decoding and matching a row, counted in additional keys (measured: such a row costs about as much as four

@@ -136,7 +136,8 @@ _NUMBERS_MAX = 1 << 63
 
 
 def get_requester_incarnation(message: Message) -> str | None:
-    """Return the incarnation of the member that a response is addressed to, or None if the message is a request."""
+    """Return the incarnation (the id of a member's data) that a response is addressed to, or None if the message is a
+    request."""
     requester: str | None = getattr(message, "requester", None)
     return requester
 

@@ -21,7 +21,7 @@ from cluster.limits import Timings
 from metaraft.raft.log import BrokenInvariant, Log
 from metaraft.raft.messages import Message, VoteResponse
 
-# Skips cryptography: PySyncObj needs it only for its own, unused connections.
+# Avoids importing the `cryptography` package: PySyncObj needs it only for its own connections, which are not used.
 import_with_substitutes({"cryptography.fernet": None}, "pysyncobj")
 
 from pysyncobj.config import SyncObjConf  # noqa: E402 - must follow `import_with_substitutes`
@@ -157,7 +157,8 @@ class Outbox(Transport):
         super().__init__(None, None, [])
         self.messages: list[tuple[int, Message]] = []
         self.requester = ""
-        """The incarnation of the peer whose message is being processed. Responses are addressed to it."""
+        """The incarnation (the id of a member's data) of the peer whose message is being processed. Responses are
+        addressed to it."""
 
     def queue_message(self, slot: int, message: Message) -> None:
         """Queue a message for the member in `slot`. It is sent after the step and its journal sync."""

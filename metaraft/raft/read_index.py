@@ -40,8 +40,8 @@ class ReadRounds:
         return self.waiting
 
     def begin(self, index: int, sequence: int) -> None:
-        """Start the waiting round at commit index `index`. `sequence` is the highest append sequence number used so
-        far."""
+        """Start the waiting ReadIndex round at commit index `index`. `sequence` is the highest append sequence number
+        used so far."""
         assert self.waiting is not None
         assert self.open is None
         self.open = ReadRound(self.waiting, index)

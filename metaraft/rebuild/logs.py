@@ -176,7 +176,7 @@ class ScannedLog:
         for one in reversed(self.spans):
             if one.contains(at):
                 found.append(Landmark(at.entry, at.term))
-                # Two entries, because the first entry of a term has no data.
+                # Takes two entries, because the first entry of a term is the leader's no-op and has no data.
                 starts[at.term] = EntrySpanPart(one, one.first, min(one.first + 1, at.entry))
                 at = LogPosition(-1 if one.previous is None else one.previous, one.first - 1)
         return found + [fingerprint_log_entry(entry) for one, *ends in starts.values() for entry in one.entries(*ends)]
@@ -204,8 +204,8 @@ class RaftHistoryEvidence(NamedTuple):
     log: ScannedLog
 
     def conflicts_with(self, other: "RaftHistoryEvidence") -> bool:
-        """Return whether the two histories conflict, so that one is from a fork. Raises the errors of
-        `EntrySpan.entries`."""
+        """Return whether the two log histories conflict, which means that one is from a fork (a copy of the cluster
+        that has run on its own). Raises the errors of `EntrySpan.entries`."""
         if histories_conflict(self.committed, other.committed) or self.log.conflicts_with(other.log):
             return True
         return self._has_conflicting_data(other) or other._has_conflicting_data(self)

@@ -1,8 +1,8 @@
 """Builds a database with the newest state that can be reached from a database copy and some logs.
 
-The rows of the copy are written into a new file, so that no damaged page survives. Then the entries that follow are
-applied. Applying is a pure function, so the result has the rows that the cluster had. The caller verifies their set
-hash. The functions block, and change none of the sources.
+The rows of the copy are written into a new file, so that no damaged page survives. Then the log entries that follow are
+applied. Applying is a pure function, so the result has the rows that the cluster had. The caller verifies the hash over
+all rows. The functions block, and change none of the sources.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,8 +22,8 @@ _ROWS_PER_TRANSACTION, _ENTRIES_PER_TRANSACTION = 20_000, 256
 
 
 class ReplayableLogRange(NamedTuple):
-    """A continuous sequence of log entries from the position `start` to `end`. A route with a higher `rank` is
-    better."""
+    """A continuous sequence of log entries from the position `start` to `end`. Of two such sequences, the one with the
+    higher `rank` is better."""
 
     start: LogPosition
     pieces: Sequence[EntrySpanPart]

@@ -50,7 +50,8 @@ def rebuild_metadata_from_sources(sources: Sequence[MetadataSource], setup: byte
         if isinstance(
             found := run_catching_damage(partial(_replay_into_backup, source, route, setup, work), Manifest), str
         ):
-            if _drop_unreadable_entries(sources):  # a log may have caused the failure, not the database
+            # A damaged log, rather than the database, may have caused the failure.
+            if _drop_unreadable_entries(sources):
                 return rebuild_metadata_from_sources(sources, setup, file)
             source.start, source.damage = None, found.replace(str(work), "of this source")
             continue

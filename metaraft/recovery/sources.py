@@ -139,15 +139,15 @@ class MetadataSource:
         )
 
     def has_forked_from(self, other: "MetadataSource") -> bool:
-        """Return whether the log histories of the two sources have forked. Returns False if a source cannot be read
-        again."""
+        """Return whether the log histories of two sources of metadata have diverged. Returns False if a source can no
+        longer be read."""
         with suppress(Corrupt, OSError):
             return self._log_history().conflicts_with(other._log_history())
         return False
 
     def _log_history(self) -> RaftHistoryEvidence:
-        """Return the source's log history, for detecting forks. A journal may end with entries that were never
-        committed, whereas a mirror has only committed entries."""
+        """Return the source's log history, for detecting whether two sources have diverged. A journal may end with
+        entries that were never committed, whereas a mirror has only committed entries."""
         committed = None if self.mirror else self.start or LogPosition()
         return RaftHistoryEvidence([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
@@ -193,8 +193,8 @@ class _DatabaseSummary(msgspec.Struct):
 
 
 def examine_source(source: MetadataSource) -> MetadataSource:
-    """Determine a source's cluster, the log range that it covers and any damage, and return the completed source. Reads
-    its entire log, but only a few rows."""
+    """Determine which cluster a source of metadata belongs to, the log range that it covers and any damage. Returns the
+    source with these fields filled in. Reads its entire log, but only a few rows."""
     if isinstance(found := run_catching_damage(partial(_read_database, source), _DatabaseSummary), str):
         source.damage = found
     else:
@@ -324,8 +324,8 @@ def _describe_command(envelope: msgspec.Raw) -> str:
 
 
 def run_catching_damage[T](function: Callable[[], T], result: type[T]) -> T | str:
-    """Run `function` in a child process (`run_in_child_process`). Returns its result, or the error message if the
-    source is damaged.
+    """Run `function`, which reads a source of metadata, in a child process (`run_in_child_process`). Returns its
+    result, or the error message if the source is damaged.
 
     Errors that do not indicate damage are raised, because falling back to another source would lose data needlessly:
     OSError for a full disk, Unavailable, and Refused (NewerProgram).

@@ -162,8 +162,8 @@ def describe_file_problem(database: DatabaseDiagnosis, journal: JournalDiagnosis
 
 
 def list_usable_mirrors(config: Config, disk: ChunkdConfig) -> list[Mirror]:
-    """Return this cluster's mirrors on a disk, except those with entries that their member has lost and has since run
-    without."""
+    """Return this cluster's mirrors on a disk. Omits a mirror if its member has lost log entries that the mirror has,
+    and has since kept running without them."""
     with suppress(OSError):
         own = [
             one for one in find_mirrors(config.unresolved_path(disk.directory)) if one.cluster_id == config.cluster_id

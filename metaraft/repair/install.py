@@ -62,7 +62,7 @@ def finish_interrupted_install(folder: Path) -> None:
     for one in (store, journal):
         one.mkdir(mode=0o700, exist_ok=True)
     sync_directory(folder)
-    # The lock file is deleted too, because a direct reader of the old database may still have it open.
+    # The lock file is deleted too, because a process that read the old database directly may still have it open.
     for file in (store / LOCK_FILE, store / quarantine.FILE, folder / MARKER_FILE, folder / crash_marker.MARKER_FILE):
         file.unlink(missing_ok=True)
     _move_if_exists(stamp.database_file_path(ready), store)

@@ -51,9 +51,9 @@ def repair_members(
 ) -> None:
     """Rebuild the members' files with the newest state that the surviving files can produce.
 
-    With `only_extends`, nothing changes unless there are later entries that continue the first member's journal. Raises
-    Corrupt (NotMended) if no acceptable state exists, Unavailable if a check cannot run, UnknownMeaning if a later
-    release wrote the log, and OSError if a drive fails.
+    With `only_extends`, nothing changes unless the surviving files have later log entries that continue the first
+    member's journal. Raises Corrupt (NotMended) if no acceptable state exists, Unavailable if a check cannot run,
+    UnknownMeaning if a later release wrote the log, and OSError if a drive fails.
     """
     surviving, members = _collect_surviving_files(config, members)
     first = members[0]
@@ -125,7 +125,7 @@ def _collect_surviving_files(
     config: Config, members: Sequence[ExaminedMember]
 ) -> tuple[SurvivingFiles, list[ExaminedMember]]:
     """Collect the members' databases, journals and mirrors. Return those files, and the members that are not from a
-    fork."""
+    fork (a copy of the cluster that has run on its own)."""
     surviving, is_lone = SurvivingFiles(config, [SourceDatabase("", LogPosition())]), len(members) == 1
     names = {one.node.slot: "its {}" if is_lone else f"the {{}} of {one.node.name}" for one in members}
     traces = {
@@ -141,8 +141,8 @@ def _collect_surviving_files(
         name, surviving.journals[node.slot] = names[node.slot], traces[node.slot].log
         if database.applied is not None:
             surviving.committed.append(database.applied)
-            # If there are several members, a quarantined database is not used, because its rows may be valid but differ
-            # from the other members' rows.
+            # If there are several members, a quarantined database is not used for the repair, because its rows may have
+            # valid checksums but differ from the other members' rows.
             if not database.is_corrupt and (is_lone or not is_quarantined(folder / "store")):
                 surviving.databases.append(
                     SourceDatabase(name.format("database"), database.applied, database_file_path(folder))
@@ -154,15 +154,15 @@ def _collect_surviving_files(
 def _collect_history_evidence(
     config: Config, member: ExaminedMember, name: str, *, is_lone: bool
 ) -> RaftHistoryEvidence:
-    """Collect the evidence of a member's history. For a cluster's only member, all entries in its journal count as
-    committed."""
+    """Collect what is known about a member's Raft log history. For a cluster's only member, all entries in its journal
+    count as committed."""
     (log := ScannedLog(name.format("journal"), config.cluster_id)).scan_journal(member.folder / "journal")
     committed = None if is_lone and not member.journal.damage else member.database.applied or LogPosition()
     return RaftHistoryEvidence([*member.database.landmarks, *log.landmarks(committed)], log)
 
 
 def _count_missing_entries(end: LogPosition, surviving: SurvivingFiles, members: Sequence[ExaminedMember]) -> int:
-    """Return how many entries after `end` are known to have existed."""
+    """Return how many log entries after the position `end` are known to have existed."""
     known = [one.entry for one in (*surviving.committed, *(one.end for one in surviving.log_entry_spans)) if one > end]
     if len(members) == 1:
         stop = read_stamp(members[0].folder).stop
@@ -186,7 +186,8 @@ def _is_acceptable_candidate(
 ) -> bool:
     database, route = candidate
     is_newest = not _count_missing_entries(route.end, surviving, members)
-    # Replay from an empty database; risky, as a restored cluster's log lacks its initial rows.
+    # Replay the log on an empty database. This is risky, because the log of a restored cluster lacks the rows that the
+    # restore created.
     if database.file is None:
         return (is_newest and _is_proven_to_lack_no_writes(route.end, surviving, members)) or (
             is_copy and route.end.entry > ORIGIN_INDEX

@@ -229,7 +229,8 @@ def _handle_unwritable_drive(config: Config, folder: Path, damage: str) -> Itera
 
 
 def _acquire_host_lock(config: Config, folder: Path, held: ExitStack) -> None:
-    """Acquire the shared host-wide lock of the members. The first member to start repairs all of them, if necessary."""
+    """Acquire, in shared mode, the lock that all members on this host use. The first member to start repairs the files
+    of all members on the host, if necessary."""
     stamp, run = read_stamp(folder), config.path(config.run)
     has_moved = stamp.was_database_replaced(folder)  # checked before taking the lock, because this drive may hang
     try:

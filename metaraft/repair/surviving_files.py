@@ -92,10 +92,10 @@ class SurvivingFiles:
         return max([0, *(one.term for one in self.committed), *(log.term for log in self.journals.values())])
 
     def add_mirrors(self, members: Sequence[RaftHistoryEvidence]) -> None:
-        """Add the mirrors on all responding drives, except those whose history conflicts with the members or most
-        mirrors.
+        """Add the mirrors on all responding drives, except those whose log history conflicts with that of the members
+        or of most mirrors.
 
-        Raises Corrupt (NotMended) if conflicting histories are tied.
+        Raises Corrupt (NotMended) if conflicting histories are backed by equally many sources.
         """
         found: list[tuple[Mirror, RaftHistoryEvidence]] = []
         for disk in local_nodes_only(self.config).chunkd:
@@ -152,7 +152,8 @@ class SurvivingFiles:
         return sorted(found, key=lambda one: one.route.rank, reverse=True)
 
     def build_database(self, candidate: RebuildCandidate, store: Path) -> RebuiltDatabase | None:
-        """Durably build a candidate's database in the new folder `store`. Return None if the candidate is damaged.
+        """Durably build the database of a rebuild candidate in the new folder `store`. Return None if the candidate's
+        files are damaged.
 
         Raises OSError if the drive is full or read-only, Unavailable if the child process is killed, and UnknownMeaning
         if a later release wrote the log.
@@ -170,7 +171,8 @@ class SurvivingFiles:
 
 
 def conflicting_histories_error(traces: Sequence[RaftHistoryEvidence]) -> Corrupt:
-    """Build the error for sources with conflicting histories when no history has more sources than the others."""
+    """Build the error for sources of metadata whose log histories conflict, when no history is backed by more sources
+    than the others."""
     names = " and ".join(one.log.source for one in traces)
     return Corrupt("NotMended", f"{names} have different histories, because a copy of the cluster has run on its own")
 

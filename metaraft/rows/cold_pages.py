@@ -26,7 +26,7 @@ SLOW_READ_S = 0.002
 page faults cost less than a thread would."""
 
 COLD_S = 10.0
-"""How long after a slow page fault a large database still counts as having recent faults. For a small database, this is
+"""For how long after a slow page fault a large database is still treated as not cached. For a small database, this is
 the upper limit of that period."""
 
 COLD_FACTOR = 20

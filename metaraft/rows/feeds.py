@@ -63,8 +63,8 @@ def feeds_from_bucket_id(rows: Reader, space: int, bucket_id: int = 0) -> Iterat
 
 
 def changed_feeds_of(rows: Reader, space: int) -> ChangedFeeds:
-    """Return the record of the recently changed feeds in a space. This is for queries; commands must use their
-    `FeedCache`."""
+    """Return the record of the recently changed feeds in a space (metadata partition). This is for queries; commands
+    must use their `FeedCache`."""
     row = rows.get(space_key(space, Kind.FEED))
     return ChangedFeeds() if row is None else _decode_changed_feeds(row)
 

@@ -57,9 +57,9 @@ class QuotaForecast:
         return None
 
     def _freed_usage(self, bucket: Bucket, version: Version | None) -> Usage:
-        """Return the quota usage that a step frees by removing a current version.
+        """Return the quota usage that a step of a job frees by removing a current version.
 
-        A restore frees nothing, because it first takes a snapshot, which preserves all versions.
+        A restore job frees nothing, because it first takes a snapshot, which preserves all versions.
         """
         if version is None or self._scope.kind != "rename" or bucket.versioning == "enabled" or not version.null:
             return Usage()

@@ -69,7 +69,8 @@ def jobs_of(rows: Reader, space: int, kind: Kind = Kind.JOB) -> list[BucketJob]:
 
 
 def current_object_in_view(view: BucketView, key: str) -> Version | None:
-    """Return the current version of a key in a view, or None if there is none or it is a delete marker."""
+    """Return the current version of a key in a view (the bucket's state at one revision), or None if there is none or
+    it is a delete marker."""
     encoded = key.encode()
     row = view.current_version_row(encoded) if 0 < len(encoded) <= KEY_BYTES_MAX else None
     version = None if row is None else view.decode_version(row)

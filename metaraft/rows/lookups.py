@@ -109,7 +109,8 @@ def access_changes(rows: Reader) -> AccessChanges:
 
 
 def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
-    """Return the access revision, and the subjects whose access rules have changed after the revision `known`.
+    """Return the access revision (the version of the access rules), and the subjects (users, buckets and so on) whose
+    access rules have changed after the revision `known`.
 
     No subjects are returned if `known` is 0.
     """
@@ -189,7 +190,7 @@ def lifecycle_scan(rows: Reader, bucket: Bucket) -> LifecycleScan:
 
 
 def lifecycle_totals(rows: Reader, space: int) -> LifecycleTotals:
-    """Return the totals of all lifecycle scans in a space."""
+    """Return the totals of all lifecycle scans in a space (metadata partition)."""
     row = rows.get(space_key(space, Kind.LIFECYCLE_TOTALS))
     return LifecycleTotals() if row is None else _decode_totals(row)
 
@@ -234,7 +235,8 @@ def schemes_with_chunk_rows(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -
 def erasure_schemes_in_use(rows: Reader, space: int, rows_max: int) -> tuple[ErasureCoded, ...]:
     """Return the erasure coding schemes that are in use.
 
-    A scheme is in use if it has a referenced stripe, or more than `rows_max` stripes.
+    A scheme is in use if an object still references one of its stripes. A scheme with more than `rows_max` stripes also
+    counts as in use, because no more stripes are read.
     """
     found = []
     for in_key in schemes_with_chunk_rows(rows, space, Kind.STRIPE):

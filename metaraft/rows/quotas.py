@@ -65,8 +65,8 @@ def revisions_sharing_content(rows: Reader, bucket: Bucket, revision: int) -> tu
 
 
 def is_restore_free_of_quota(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
-    """Return whether a restored copy of a version would be counted together with its source, and so needs no free
-    quota."""
+    """Return whether a restored copy of a version would count only once with its source version against a quota, and so
+    needs no free quota."""
     return level >= 4 and bucket.limited and len(revisions_sharing_content(rows, bucket, revision)) < QUOTA_TWINS_MAX
 
 

@@ -71,7 +71,8 @@ class CommandResultStore:
         return self._newest[key] if row_key == self._newest_key else dict(self._read_results_row(row_key))[key]
 
     def store_results(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
-        """Store the encoded results of one log entry by idempotency key, at least until the state time `expiry_ms`."""
+        """Store the encoded results of one log entry by idempotency key, at least until `expiry_ms` on the cluster
+        clock (state time)."""
         minute = -(-(expiry_ms - state.gained_ms) // _MINUTE_MS)
         if (
             minute != self._newest_minute

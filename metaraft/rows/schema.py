@@ -195,8 +195,8 @@ class State(msgspec.Struct, array_like=True):
     * `turn` is the sequence number of the newest row of command results.
     * `access_revision` rises with each change of access rules. At feature level 1 it is 0, which means unknown.
     * From level 3 on, `clock` is set, and `host_changes` counts the changes of DISK and TRUST rows.
-    * From level 5 on, `gained_ms` is the total by which the state time has advanced more than the elapsed time that the
-      leaders measured.
+    * From level 5 on, `gained_ms` is the total by which the cluster clock (state time) has advanced more than the
+      elapsed time that the leaders measured.
     """
 
     state_time_ms: int = 0
@@ -240,8 +240,8 @@ class Space(msgspec.Struct, array_like=True):
 
 
 class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
-    """The steward lease: its holder, and the state time of its last renewal. The epoch is 0 if there has been no
-    steward yet."""
+    """The steward lease: its holder, and the time of its last renewal on the cluster clock (state time). The epoch is 0
+    if there has been no steward yet."""
 
     epoch: int = 0
     holder: str = ""
@@ -249,7 +249,7 @@ class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BucketNameRow(msgspec.Struct, frozen=True, array_like=True):
-    """The value of a NAME row: the space and the id of the bucket that has the name."""
+    """The value of a NAME row: the space (metadata partition) and the id of the bucket that has the name."""
 
     space: int
     bucket_id: int
@@ -358,7 +358,8 @@ def kind_prefix(kind: Kind) -> bytes:
 
 
 def space_key(space: int, kind: Kind = Kind.SPACE) -> bytes:
-    """Return the row key of a space. With another `kind`, return the key prefix of the space's rows of that kind."""
+    """Return the row key of a space (metadata partition). With another `kind`, return the key prefix of the space's
+    rows of that kind."""
     return _SPACE.pack(kind, space)
 
 
@@ -377,7 +378,7 @@ def disk_key(disk_id: bytes) -> bytes:
 
 
 def owner_usage_key(space: int, owner: str) -> bytes:
-    """Return the key of the row with an owner's usage in a space."""
+    """Return the key of the row with an owner's usage in a space (metadata partition)."""
     return _SPACE.pack(Kind.OWNER_USAGE, space) + owner.encode()
 
 

@@ -145,7 +145,7 @@ class Tree:
         self.env, info = env, env.info()
         self.page_bytes, self.address = env.stat()["psize"], info["map_addr"]
         self._map = memoryview((ctypes.c_char * info["map_size"]).from_address(self.address)).cast("B")
-        # Rounded down to an even length, because a mirror's file may have any size.
+        # The length of the map is rounded down to an even number, because a mirror's file may have any size.
         self.words = self._map[: len(self._map) & ~1].cast("H")
         self._branches: dict[int, _BranchPage] = {}  # cache of parsed branch pages, keyed by page number
         # Verify the map's address, because LMDB reports the address in the file's header if that field is not zero.
@@ -278,7 +278,7 @@ class Tree:
                 if pointer != at:
                     break
                 size, flags, key_bytes = unpack(body, at)
-                # Key and value sizes are each rounded up to an even number.
+                # LMDB rounds the sizes of the key and of the value each up to an even number.
                 at += (key_bytes + 9 & ~1) + (OVERFLOW_REFERENCE.size if flags else size + 1 & ~1)
             else:
                 if lower and (own, kind, at) == (number, LEAF, len(body)):

@@ -88,7 +88,8 @@ class GapVerifyingReader:
     def find_single_row(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
         """Return the row in [start, stop), or None, for a range that has at most one row.
 
-        This is faster than `first`, because no gap has to be verified if the row is found.
+        This is faster than `first`: if the row is found, there is no need to verify that no damaged page hides another
+        row.
         """
         self._at = b""
         if (cursor := self._cursor).set_range(start):
@@ -178,8 +179,8 @@ class _LastLookupByKind(dict[bytes, _LastLookup]):
 class GapVerifyingRows(LmdbRows):
     """Implements `Rows` on one LMDB write transaction, and verifies that no damaged page hides a row.
 
-    `gaps` verifies the tree of the last commit, because LMDB does not overwrite the pages of that tree during this
-    transaction.
+    `gaps`, the verifier of the key ranges between rows, works on the tree of the last commit, because LMDB does not
+    overwrite the pages of that tree during this transaction.
 
     The latest verified empty key range is cached for each kind of row. So no second search is needed to insert a row
     that a lookup has just missed, for ascending inserts, or for lookups of a kind that has no rows.

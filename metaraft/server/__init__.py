@@ -1,1 +1,1 @@
-"""The running member: ready loop, proposals, reads, membership."""
+"""The running metadata member: the loop that drives Raft, proposals of commands, reads, and membership."""

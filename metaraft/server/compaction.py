@@ -144,7 +144,7 @@ class Compaction:
         )
 
     async def _apply_log_until_nearly_current(self, copy: Store) -> None:
-        """Apply the log to the copy until it lags by only a few entries.
+        """Apply the log to the compacted copy of the database until it lags by only a few entries.
 
         Raises Unavailable (Overloaded) if the copy cannot catch up.
         """
@@ -175,7 +175,8 @@ class Compaction:
         copy.preallocate()
         copy.sync()
         stamp = read_stamp(self._folder)
-        # Clear the recorded inode first: otherwise the next start would take the new file for a copied folder.
+        # Clear the recorded inode of the database file first. Otherwise the next start would see a different inode, and
+        # conclude that the member's folder had been copied.
         write_stamp(self._folder, replace(stamp, inode=""))
         with translate_disk_errors():
             (self._work_folder / DATA_FILE).replace(self._file)

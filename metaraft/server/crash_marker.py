@@ -60,9 +60,9 @@ def enable_crash_marker(folder: Path) -> None:
 def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: str) -> int:
     """Check the database if the member crashed last time. Return 0 if the member may start, otherwise an exit code.
 
-    The reason for an exit code is logged. `check` is a command that reads all rows and logs its findings. Blocks, and
-    must run in the main thread. Raises Unavailable (NoSpace) if the disk that caused the crash is still full, and
-    OSError if the drive fails or is read-only.
+    The reason for an exit code is logged. `check` is a command that reads all rows and logs any damage that it finds.
+    Blocks, and must run in the main thread. Raises Unavailable (NoSpace) if the disk that caused the crash is still
+    full, and OSError if the drive fails or is read-only.
     """
     marker, before = folder / MARKER_FILE, folder / PREVIOUS_MARKER_FILE
     text = _read_marker(marker)
@@ -82,7 +82,7 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
         reason=f"this member was killed by {name}; its database is checked before it starts again",
         stack=text,
     )
-    # Runs Trilith's own command.
+    # The subprocess is safe to run, because it is Trilith's own command.
     code = subprocess.run(check, check=False, preexec_fn=make_parent_death_hook()).returncode  # noqa: S603
     if code == RoleExit.CONFIG:
         # No database to check: the normal startup reports the missing database, or installs a snapshot.
@@ -94,7 +94,7 @@ def check_last_crash(folder: Path, store: Path, check: Sequence[str], advice: st
         why = f"the member was killed by {name}, and the process that then checked its database was killed by {died}"
         quarantine(store, why)
         if is_quarantined(store):
-            return RoleExit.DONE  # the normal startup reports the quarantine
+            return RoleExit.DONE  # the normal startup reports that the database is quarantined
         _log.critical("quarantine_failed", reason=f"{why}; the database could not be quarantined. {advice}")
         return RoleExit.DISK
     if code < 0:

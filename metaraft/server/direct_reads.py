@@ -39,7 +39,8 @@ from metaraft.storage.database import Store
 from metaraft.storage.filesystem import is_network_or_fuse
 
 DIRECT_READS_SUSPENDED_S = 600.0
-"""How long direct reads stay off after a reader has died during a read. This is far longer than clients retry."""
+"""How long direct reads (an API process reading the member's database itself) stay off after a reader has died during a
+read. This is far longer than clients retry."""
 
 CATCH_UP_TIMEOUT_S = 0.25
 """How long a read waits for a lagging local database to catch up, before the read is sent to the leader."""

@@ -47,9 +47,11 @@ class HealthReports:
         self.all_commands_refusal: Unavailable | None = None
         """The error for all commands, including deletes, or None if some commands are allowed."""
         self.paused_slots: frozenset[int] = frozenset()
-        """The slots of the members that are full and not needed for a majority. Replication to them is paused."""
+        """The slots of the members that are out of disk space and not needed for a majority. Replication to them is
+        paused."""
         self.is_dispensable = False
-        """Whether the other members can probably form a majority without this member and without any full member."""
+        """Whether the other members can probably form a majority without this member and without any member that is out
+        of disk space."""
         self._successors: set[int] = set()
         self._current: dict[int, MemberReport] = {}  # reports of the other voters that have free space and no backlog
         self._followed_at = self._hand_over_at = -math.inf
@@ -72,7 +74,8 @@ class HealthReports:
         self._reports[key] = now, report, max(skew_ms, min(before_ms, 0))
 
     def evaluate(self, own: MemberReport, membership: Membership, now: float, *, leads: bool = True) -> None:
-        """Recompute all decisions from the received reports, this member's own report and the current membership."""
+        """Recompute all decisions that depend on the members' health, from the received health reports, this member's
+        own report and the current membership."""
         self._reports = {
             (slot, incarnation): kept
             for (slot, incarnation), kept in self._reports.items()
@@ -177,8 +180,9 @@ def disk_full_error(who: str) -> Unavailable:
 
 
 def is_from_current_incarnation(membership: Membership, slot: int, report: MemberReport) -> bool:
-    """Return whether a report comes from the incarnation that is assigned to the slot.
+    """Return whether a health report comes from the incarnation (the id of a member's data) that is assigned to the
+    Raft slot.
 
-    Reports from older versions have no incarnation, and are accepted.
+    Reports from older releases have no incarnation, and are accepted.
     """
     return report.incarnation == "" or membership.is_assigned(slot, report.incarnation)

@@ -247,7 +247,7 @@ class Member:
                 journal=self.journal,
                 applied=self.store.applied,
                 now=trio.current_time(),
-                # Only for election timeouts, which are not secret.
+                # This random generator is only used for election timeouts, which are not secret.
                 random=self._random or random.Random(secrets.randbits(64)),  # noqa: S311
                 timings=config.timings,
                 limits=config.limits,
@@ -351,7 +351,8 @@ class Member:
         self.store.verified_ms = wall_ms()
 
     async def drain(self, seconds: float) -> None:
-        """Stop accepting commands, wait up to `seconds` for the pending ones, and bring the mirror up to date."""
+        """Stop accepting commands, wait up to `seconds` for the pending ones, and bring the mirror (the second copy of
+        this member's metadata) up to date."""
         self._draining = True
         with move_on_after_unfrozen_time(seconds):
             await self.ready_loop.wait_until_commands_answered()
@@ -469,7 +470,8 @@ class Member:
             is_full = not can_preallocate(self._space.free, self.journal.preallocated.piece)
             self._reserve.update(self.store.changes, trio.current_time(), is_full=is_full)
             await self._maybe_compact_log()
-            # An idle member may skip one interval, because its health report stays valid for longer than that.
+            # An idle member may skip one status exchange interval, because its health report stays valid for longer
+            # than that.
             await sleep_until_next_poll(STATUS_EXCHANGE_INTERVAL_S, ticks=2)
 
     def _build_leader_status(self) -> LeaderUpdate:
@@ -569,7 +571,8 @@ class Member:
         return Unavailable("DriveHangs", message)
 
     def _preallocate_and_check_drive(self) -> None:
-        """Preallocate space, measure the free space, and release dead direct readers.
+        """Preallocate disk space, measure the free space, and release the read transactions of dead processes that read
+        the database directly.
 
         Blocks; call it in a thread, because the disk may hang.
         """
@@ -612,7 +615,7 @@ class Member:
             async with self.compaction.lock:
                 durable = await trio.to_thread.run_sync(self.store.sync)
         # Recompute the oldest needed log index, because a member or a database copy may have started to need older
-        # entries during the sync.
+        # entries during the disk sync.
         self.ready_loop.schedule_log_compaction(min(needed_from(), highest, durable))
 
     # ---- client requests

@@ -117,7 +117,8 @@ class MembershipChanges:
     def record_raft_step_outcome(
         self, due: Change | None, position: tuple[int, int] | None, status: CoreStatus
     ) -> None:
-        """Record the outcome of a step, and answer the requests that it has decided.
+        """Record the outcome of a Raft step, and answer the requests for membership changes or leadership transfers
+        that it has decided.
 
         `position` is the (index, term) at which the `due` change was appended, or None if it was not appended.
         """

@@ -190,7 +190,8 @@ class PeerHistories:
             slot, is_same=(is_same := self._slot not in theirs.forks and not self._conflicts_with_history(theirs))
         )
         self._set_peer_history_match(slot, is_same=is_same, history=theirs)
-        # The peer's log starts after this member's log ends, so the peer may still be a fork.
+        # The peer's log starts after this member's log ends, so the two cannot be compared, and the peer may still be
+        # from a fork (a diverged copy) of the cluster.
         if not is_same or self._journal.last_index < theirs.first_described_log_index:
             return
         self._committed_entry = max([self._committed_entry, *(one.entry for one in theirs.committed[-1:])])
@@ -229,7 +230,8 @@ class PeerHistories:
         return History(journal.incarnation, committed, end, self._store.acknowledged, self.slots_with_forked_history)
 
     def _entry_fingerprint_at(self, index: int) -> Landmark:
-        # An applied entry may be damaged, or may be compacted at this moment.
+        # An applied log entry may be unreadable, because it is damaged or is being removed by log compaction at this
+        # moment.
         with translate_disk_errors(), suppress(Corrupt, IndexError):
             return fingerprint_log_entry(self._journal.entry(index))
         return Landmark(index, self._journal.term_at(index) or 0)
@@ -249,8 +251,8 @@ class PeerHistories:
         return {slot for slot, at in self._contradicted_at.items() if trio.current_time() < at + COMPARE_TIMEOUT_S}
 
     def _needs_new_comparison(self) -> bool:
-        """Return whether the histories must be compared again, because `_may_support_candidate` needs the peers'
-        current state."""
+        """Return whether the log histories of the members must be compared again, because `_may_support_candidate`
+        needs the peers' current state."""
         starts = (one.first_described_log_index for one in self._admitted.values() if one is not None)
         return (
             self.has_lost_entries

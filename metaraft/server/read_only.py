@@ -74,7 +74,8 @@ def find_readable_log_index(
     possible = {slot: min(last, ends[slot].index) if slot in ends else last for slot in membership.quorum_slots}
     certain = [index if slot in ends and term_at(index) == ends[slot].term else 0 for slot, index in possible.items()]
     least, most = (sorted(indexes)[-membership.majority] for indexes in (certain, possible.values()))
-    # Answer only at or after the last membership change, because earlier entries may have had a different majority.
+    # Answer reads only at a log index at or after the last membership change, because earlier entries may have been
+    # committed by a different majority.
     return least if least == most >= membership.index else None
 
 

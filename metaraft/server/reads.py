@@ -61,8 +61,8 @@ class ReadQueue:
         self._held: list[PendingRead] = []
         self._held_index = 0
         self.held_until = math.inf
-        """The time by which `serve_confirmed_reads` must be called again, to answer the watches that are waiting for a
-        change."""
+        """The time by which `serve_confirmed_reads` must be called again, to answer the watches (long-polling queries)
+        that are waiting for a change."""
         self.cold: list[PendingRead] = []
         """The confirmed reads whose queries need uncached pages, and so must run in a thread. The caller removes them
         from this list, and calls `finish_read` for each."""
@@ -101,8 +101,8 @@ class ReadQueue:
             self._confirmed.append((index, read))
 
     def handle_leadership_lost(self, leader: int | None) -> None:
-        """Refuse all unconfirmed reads and all watches that are waiting for a change, because this member has lost
-        leadership. Confirmed reads stay valid."""
+        """Refuse all reads that Raft has not confirmed, and all watches (long-polling queries) that are waiting for a
+        change, because this member has lost leadership. Confirmed reads stay valid."""
         for read in itertools.chain(self._waiting, self._held, *self._rounds.values()):
             self._fail_read(read, not_leader_error(leader))
         self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
@@ -115,8 +115,8 @@ class ReadQueue:
         run_query: Callable[[bytes], QueryAnswer],
         slice_s: float = SERVE_TIME_SLICE_S,
     ) -> bool:
-        """Answer the confirmed reads whose index is applied, for about `slice_s` seconds. Return whether more are
-        ready."""
+        """Answer the reads that Raft has confirmed and whose read index has been applied, for about `slice_s` seconds.
+        Return whether more reads are ready."""
         confirmed = self._confirmed
         if self._held and (applied > self._held_index or now >= self.held_until):
             confirmed.extendleft((0, read) for read in self._held)
@@ -162,7 +162,8 @@ class ReadQueue:
             self._defer_watch_until_change(read._replace(deadline=min(read.deadline, now + WATCH_HOLD_S_MAX)), applied)
         else:
             if found.needs_entry:
-                record_activity()  # wakes the steward, whose lease renewal adds the needed log entry
+                # Wakes the steward, whose lease renewal adds the log entry that the query is waiting for.
+                record_activity()
             self._pending -= 1
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))

@@ -273,9 +273,10 @@ class ReadyLoop:
         self._wake_reads.wake()
 
     def _may_sync_on_event_loop(self) -> bool:
-        """Return whether a sync may run on the event loop.
+        """Return whether a disk sync may run on the event loop.
 
-        The journal and the database share a drive, so neither syncs there right after either of them has stalled.
+        The journal and the database share a drive, so right after a sync of either has stalled, neither is synced on
+        the event loop.
         """
         return not (
             self._latency.has_last_sync_stalled or self.applier.latency.has_last_sync_stalled or self._is_sending()
@@ -375,8 +376,8 @@ class ReadyLoop:
             reply.error(not_leader_error(self.status.leader))
 
     def apply_health_decisions(self, reports: HealthReports) -> None:
-        """Act on the evaluated health reports: pause replication to full members, and transfer leadership if
-        necessary."""
+        """Act on the evaluated health reports: pause replication to members that are out of disk space, and transfer
+        leadership if necessary."""
         self._is_dispensable = reports.is_dispensable
         if self._logic.apply_health_decisions(reports, trio.current_time()):
             _log.warning(
@@ -453,7 +454,8 @@ class ReadyLoop:
         await self._maintain_journal()
 
     def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
-        """Run the part of a step that comes before the journal sync, which includes sending the leader's appends."""
+        """Run the part of a step of the Raft loop that comes before the journal sync, which includes sending the
+        leader's appends."""
         before = self._logic.status
         self._core.set_leader_idle_mode(
             is_idle() and not self.commits.pending and self._database.level >= SLOW_SYNC_LEVEL
@@ -471,7 +473,8 @@ class ReadyLoop:
             self._after_journal_sync(ready)
 
     def _finish_step_nowait(self, ready: Ready) -> bool:
-        """Finish a step without awaiting. Return False if it needs a sync that is too slow to run on the event loop."""
+        """Finish a step of the Raft loop without awaiting. Return False if it needs a disk sync that is too slow to run
+        on the event loop."""
         if ready.sync:
             self._mark_due_at = trio.current_time() + IDLE_MARK_DELAY_S
             if not (self._latency.is_fast and self._may_sync_on_event_loop()):
@@ -499,7 +502,7 @@ class ReadyLoop:
     async def _preallocate_space_or_drop_messages(
         self, inbox: list[tuple[int, str, Message]]
     ) -> list[tuple[int, str, Message]]:
-        """Preallocate space for the next step, and return the messages that fit.
+        """Preallocate disk space for the next step of the Raft loop, and return the messages that fit in it.
 
         If there is too little space for everything, the waiting commands are refused.
         """
@@ -535,7 +538,8 @@ class ReadyLoop:
         return self._has_journal_space(need)
 
     def _handle_step_result(self, before: CoreStatus, ready: Ready) -> None:
-        """React to the status changes and confirmed reads of a step. This runs before anything is awaited."""
+        """React to the status changes and the confirmed reads that a Raft step has produced. This runs before anything
+        is awaited."""
         status = ready.status
         assert status.term >= before.term, "the Raft term must never decrease"
         assert before.commit <= status.commit <= status.last_index, (
@@ -553,7 +557,7 @@ class ReadyLoop:
         if ready.reads_confirmed:
             self.applier.record_pending_read(ready.reads_confirmed[-1].index)
             if ready.sync:
-                self._wake_reads.wake()  # confirmed reads need not wait for this step's sync
+                self._wake_reads.wake()  # reads that Raft has confirmed need not wait for this step's journal sync
 
     async def _maintain_journal(self) -> None:
         if self._mark_due_at <= trio.current_time():
@@ -562,7 +566,8 @@ class ReadyLoop:
         if self._cut_below > self._cut_done:
             below = self._cut_below
             if await in_thread(self._watch.call, partial(self._journal.compact, below, 1)):
-                self._wake.wake()  # deletes one segment per step, because deleting many would delay Raft messages
+                # Deletes one journal segment per step, because deleting many would delay Raft messages.
+                self._wake.wake()
             else:
                 self._cut_done = below
 
@@ -631,8 +636,8 @@ class ReadyLoop:
             self._answer_ready_reads()
 
     async def _run_read_task(self) -> None:
-        """Keep answering the confirmed reads that a step had no time for, yielding to the event loop between time
-        slices."""
+        """Keep answering the reads that Raft has confirmed but that a step of the Raft loop had no time for. Yields to
+        the event loop between time slices."""
         while True:
             await self._wake_reads.wait(self.reads.held_until)
             with translate_disk_errors():

@@ -55,7 +55,8 @@ class StateClock:
         self._synchronized = synchronized
         self._ask_kernel_at = -math.inf
         self._slept = 0.0
-        self._at_us = 0  # state time at `_now`; an integer, so that rounding errors cannot move it backwards
+        # The cluster clock (state time) at `_now`; an integer, so that rounding errors cannot move it backwards.
+        self._at_us = 0
         self._now = 0.0
         self._known = False
         self._read_ms: int | None = None  # monotonic time up to which log entries may already account for elapsed time
@@ -65,16 +66,16 @@ class StateClock:
         self._set_state_time(state_time_ms * 1000, now)
 
     def start_leading(self, floor_ms: int, now: float, wall_ms: int) -> None:
-        """Start running the clock as the leader. `floor_ms` is the last state time in the log, and the minimum to start
-        from."""
+        """Start running the cluster clock (state time) as the leader. `floor_ms` is the last timestamp in the log, and
+        the minimum to start from."""
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
         self._set_state_time(max(at_us, floor_ms * 1000), now)
         if self._read_ms is None:
             self.record_leader_entries_arrival(now)
 
     def record_leader_entries_arrival(self, now: float) -> None:
-        """Record that entries from another leader have arrived. Their clock readings cannot cover any time after
-        `now`."""
+        """Record that log entries from another leader have arrived. The clock readings in these entries cannot account
+        for any time after `now`."""
         self._read_ms = round(self._monotonic_with_suspension(now) * 1000)
 
     def take_reading(self, now: float, wall_ms: int) -> ClockReading:

@@ -93,7 +93,8 @@ class MemberLogic:
         self.clock = clock or StateClock()
         self.status = core.status
         self.awaited_index = 0
-        """The highest log index that a client is waiting for, and that should therefore be applied without delay."""
+        """The highest log index that a client is waiting for. Entries up to this index should therefore be applied
+        without delay."""
         self.changes = MembershipChanges(core)
         self._core = core
         self._journal = journal
@@ -151,13 +152,15 @@ class MemberLogic:
         return ready
 
     def commit_as_sole_voter(self) -> None:
-        """Commit the commands of the last step after its sync has finished. This member must be the only voter."""
+        """Commit the commands of the last Raft step after its journal sync has finished. This member must be the only
+        voter."""
         self.status = msgspec.structs.replace(self.status, commit=self._core.commit_synced_entries())
 
     def apply_health_decisions(self, reports: HealthReports, now: float) -> bool:
-        """Pause replication to full members, and transfer leadership if the evaluated health reports call for that.
+        """Pause replication to members that are out of disk space, and transfer leadership if the evaluated health
+        reports call for that.
 
-        Return True if a transfer was started, in which case the caller must step soon.
+        Return True if a transfer was started, in which case the caller must run a Raft step soon.
         """
         self._core.pause_replication(reports.paused_slots)
         if not self.is_leader or (slot := reports.choose_next_leader(self._core.replication_lag(now), now)) is None:
@@ -177,8 +180,8 @@ class MemberLogic:
             self.changes.handle_executed_entry(entry)
 
     def serve_reads(self, applied: int, now: float, wall_ms: int, slice_s: float = SERVE_TIME_SLICE_S) -> bool:
-        """Answer the confirmed reads up to index `applied`, for about `slice_s` seconds. Return whether more are
-        ready."""
+        """Answer the reads that Raft has confirmed and whose read index is at most `applied`, for about `slice_s`
+        seconds. Return whether more reads are ready."""
         if not self.reads.has_confirmed_reads:
             return False
         return self.reads.serve_confirmed_reads(

@@ -76,7 +76,8 @@ async def run_read_only_member(node: MemberConfig, config: Config, cause: OSErro
                 needed_bytes = 2 * ALLOCATE_BYTES if cause.errno in DISK_FULL_ERRNOS else 0
                 await trio.sleep(TRIAL_WRITE_INTERVAL_S)
                 while fault := await in_thread(_try_write, journal_directory(config, node), needed_bytes):
-                    # The folder is gone, so another drive is mounted there; the next start examines it.
+                    # The folder is gone, so another drive is mounted at its path. The member's next start examines that
+                    # drive.
                     if fault.errno == errno.ENOENT:
                         break
                     await trio.sleep(TRIAL_WRITE_INTERVAL_S)

@@ -44,7 +44,7 @@ class RowBatch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RowBatchReader:
-    """Reads a database for one copy, in batches of about `batch_bytes` each."""
+    """Reads the rows of a database that is being copied, in batches of about `batch_bytes` each."""
 
     def __init__(self, name: object, batch_bytes: int) -> None:
         self._name = name
@@ -120,7 +120,7 @@ def write_row_batches_to_file(file: Path, batches: Sequence[RowBatch]) -> int:
         if env.info()["last_txnid"] % 2 == 0:
             with env.begin(write=True) as txn:
                 txn.put(APPLIED_KEY, txn.get(APPLIED_KEY) or b"")
-        # Sets the full length, because LMDB does not write its last pages if they are free.
+        # Extends the file to its full length, because LMDB does not write its last pages if they are free.
         os.truncate(file, size := used_bytes(env))
         env.sync(True)
     return size

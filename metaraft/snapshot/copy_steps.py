@@ -201,7 +201,8 @@ def _serve_copy_requests(member: socket.socket, job: CopyJob) -> None:
                 result = Failed(None, error.errno, error.strerror or str(error))
             member.sendall(LENGTH.pack(len(encoded := encode(result))) + encoded)
     finally:
-        # Closes cleanly, because the member suspends direct reads if a reader dies in a transaction.
+        # Closes the database cleanly, because if a reader process dies in a transaction, the member stops letting other
+        # processes read its database directly for a while.
         if steps is not None:
             steps.tree.env.close()
 

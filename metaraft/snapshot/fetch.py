@@ -115,7 +115,7 @@ class _PartialSnapshot:
         self.offer = offer
         self.in_batches = offer.blake3.startswith(BATCHED_OFFER_PREFIX)
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        # Kept in the page cache, because it is verified next and then used as the database.
+        # The snapshot file is kept in the page cache, because it is verified next and then used as the database.
         self.sink = HashingFileWriter(self.descriptor, stays_cached=True)
         self.position = 0
         """The `offset` to request for the next piece of the snapshot."""

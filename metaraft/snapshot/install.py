@@ -80,8 +80,8 @@ def write_install_marker(member: Path, snapshot: SnapshotInfo, journal: Journal,
 
 
 def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
-    """Finish installing a marked snapshot, or delete a snapshot without a marker. Return the installed snapshot, if
-    any.
+    """Finish installing a Raft snapshot that has an install marker file, or delete a snapshot that has none. Return the
+    installed snapshot, if any.
 
     Call this at startup, before the database is opened. Blocks. Raises Corrupt if the marker is damaged (MarkerRot) or
     the snapshot is missing (CopyLost), and OSError if the drive fails.
@@ -112,7 +112,8 @@ def finish_snapshot_install(member: Path, journal: Journal, disk: Disk) -> Snaps
         journal.sync()
     names = _list_names(disk, member / "store")
     if NEXT_FILE in names:
-        if LOCK_FILE in names:  # the lock file belongs to the old database, which a direct reader may still have open
+        # The lock file belongs to the old database, which another process may still have open for reading.
+        if LOCK_FILE in names:
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(fetched_snapshot_path(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")

@@ -51,7 +51,7 @@ class LogRetentionLimits(NamedTuple):
 
         Unless the operator has set a size, the log leaves half of the available space to the database and its backups.
         """
-        # The log overshoots, because it is compacted only periodically and in entire segments.
+        # The log grows beyond the retention limits, because it is compacted only periodically and in entire segments.
         excess = 2 * limits.journal_segment_bytes
         low = max(limits.free_bytes_min, int(total * limits.free_percent_min / 100), limits.disk_reserve_bytes)
         available_bytes = max(TAIL_BYTES, log_bytes + free - low * 3 // 2 - excess)

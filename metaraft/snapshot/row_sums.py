@@ -91,7 +91,8 @@ def _sum_in_child_processes(file: Path, parts: int, add: Callable[[RowSums], Non
                 [sys.executable, "-P", "-m", __name__, str(file), str(part), str(parts)],
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
-                # safe: only one prctl call, which is looked up before the fork.
+                # Safe after a fork: the child only makes one prctl call, and that function is looked up before the
+                # fork.
                 preexec_fn=make_parent_death_hook(),  # noqa: PLW1509
             )
             children.append(stack.enter_context(child))

@@ -220,7 +220,7 @@ class SnapshotServer:
             stored = read_database_identity(rows, store.directory)
         transfer.offer = SnapshotInfo(stored.cluster_id, stored.index, stored.term, "", store.tree_bytes, name)
         transfer.notify_waiters()
-        # The requester may have to wait for free space before its first read.
+        # The member that requested the snapshot may have to wait for free space before it reads the first piece.
         await transfer.wait_until(lambda: transfer.is_read)
         with self._begin_and_log_database_copy() as copy:
             await copy.send_batches(PIECE_BYTES_MAX, transfer.add_piece)
@@ -246,7 +246,7 @@ class SnapshotServer:
         finally:
             descriptor, transfer.file = transfer.file, None
             if descriptor is not None:
-                # Closes in a thread, because freeing gigabytes takes a disk seconds.
+                # Closes the snapshot file in a thread, because freeing gigabytes of disk space takes seconds.
                 with trio.CancelScope(shield=True):
                     await in_thread(os.close, descriptor)
 

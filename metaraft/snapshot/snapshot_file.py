@@ -111,7 +111,7 @@ def choose_temporary_folder(own: Path, spare: Path, size: int = 0) -> Path:
 
     if usable_bytes(own) >= SNAPSHOT_SPACE_FACTOR * (size or 64 * MIB):
         return own
-    # Callers create their files there with `tempfile`.
+    # A shared temporary directory is safe here, because callers create their files in it with `tempfile`.
     return max((own, Path(os.environ.get("TMPDIR") or "/tmp"), spare), key=usable_bytes)  # noqa: S108
 
 

@@ -136,7 +136,8 @@ def mark_backups_outdated(counters: Counters, space: int, revision: int) -> None
 def _load_backup_records(counters: Counters, space: int) -> list[BackupRecord]:
     """Return all backup records, with abandoned runs marked as failed.
 
-    State time never decreases, so a run that one command finds abandoned is also abandoned for all later commands.
+    The cluster clock (state time) never goes back, so a run that one command finds abandoned is also abandoned for all
+    later commands.
     """
     return [fail_abandoned_run(record, counters.state) for record in all_backup_records(counters.rows, space)]
 

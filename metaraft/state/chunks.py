@@ -83,8 +83,8 @@ from metaraft.state.references import (
 )
 
 ROWS_MAX = 1000
-"""The maximum number of references, holders or garbage chunks that one command may change. The limit bounds the time to
-apply the command."""
+"""The maximum number of chunk references, holders (disks that store a chunk) or garbage chunks that one command may
+change. The limit bounds the time to apply the command."""
 
 _ALWAYS_NEW_REVISION_LEVEL = 2
 """The feature level from which `mark_garbage` increments the revision even if it changes nothing else."""
@@ -92,7 +92,7 @@ _ALWAYS_NEW_REVISION_LEVEL = 2
 _ZERO_KEY_PREFIX_BYTES = len(unreferenced_chunk_key(0, 0, b"", b""))
 
 
-# ---- holders
+# ---- disks that store a chunk
 
 
 def _invalid_chunks_error(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
@@ -105,9 +105,10 @@ def _invalid_chunks_error(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed 
 
 
 def add_chunk_holders(counters: Counters, space: int, command: AddHolders) -> Result:
-    """Record additional disks as holders of chunks, for acknowledgements that arrived after the commit.
+    """Record additional disks as holders of chunks, for write acknowledgements that arrived after the commit.
 
-    Ignores chunks without a row, and acknowledgements that are older than the garbage collection horizon.
+    Ignores chunks without a row, and acknowledgements that are older than the garbage collection horizon (the revision
+    below which unreferenced chunks may be deleted).
     """
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
@@ -169,7 +170,7 @@ def _is_surplus_replica(counters: Counters, space: int, scheme: Scheme, chunk: C
 
 
 def drop_chunk_holder(counters: Counters, space: int, command: DropHolder) -> Result:
-    """Remove a disk from the holder list of a chunk.
+    """Remove a disk from the list of disks that store a chunk (its holders).
 
     The last holder is never removed, unless the chunk is garbage. In that case the chunk's row is deleted.
     """
@@ -231,7 +232,8 @@ def _delete_chunk_rows(counters: Counters, space: int, scheme: bytes, chunk_id: 
 
 
 def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result:
-    """Raise the garbage collection horizon, and mark the chunks that lost their last reference before it as garbage."""
+    """Raise the garbage collection horizon (a metadata revision), and mark the chunks that lost their last reference
+    before that revision as garbage."""
     newest = counters.revision(space)
     if command.horizon > newest:
         return refused("HorizonTooNew", f"horizon {command.horizon} is above the newest revision {newest}")

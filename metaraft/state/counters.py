@@ -100,7 +100,8 @@ class Counters:
         return self.spaces[space].revision
 
     def bump_access_revision(self) -> None:
-        """Increment the access revision, because the current command changes access rules.
+        """Increment the access revision (the version of the access rules), because the current command changes access
+        rules.
 
         The state machine calls `record_access_changes` after the command.
         """
@@ -119,20 +120,22 @@ class Counters:
         self.access_changes = self.access_changes.extended_to_revision(self.state.access_revision, subjects)
 
     def horizon(self, space: int) -> int:
-        """Return the garbage collection horizon of a space.
+        """Return the garbage collection horizon of a space (metadata partition): the revision below which unreferenced
+        chunks may be deleted.
 
-        A disk's acknowledgement is invalid if its `seen` revision is below the horizon.
+        A disk's acknowledgement of a stored chunk is invalid if its `seen` revision is below the horizon.
         """
         return self.spaces[space].horizon
 
     def raise_gc_horizon(self, space: int, horizon: int) -> None:
-        """Raise the garbage collection horizon of a space to `horizon`. A lower value has no effect."""
+        """Raise the garbage collection horizon (the revision below which unreferenced chunks may be deleted) of a
+        metadata partition (space) to `horizon`. A lower value has no effect."""
         row = self.spaces[space]
         row.horizon = max(row.horizon, horizon)
         self._changed_spaces.add(space)
 
     def bucket(self, name: str) -> Bucket | None:
-        """Return the bucket with this name, in any space, or None."""
+        """Return the bucket with this name, in any space (metadata partition), or None."""
         if name not in self._buckets:
             row = bucket_row(self.rows, name)
             if len(self._buckets) >= _BUCKETS_CACHED_MAX:
@@ -141,7 +144,7 @@ class Counters:
         return self._buckets[name]
 
     def bucket_in_space(self, space: int, name: str, bucket_id: int | None = None) -> Bucket | Failed:
-        """Return the bucket with this name in a space.
+        """Return the bucket with this name in a space (metadata partition).
 
         Returns the error NoSuchBucket if there is none, or if `bucket_id` is given and the bucket has another id.
         """
@@ -207,8 +210,8 @@ class Counters:
         counted[1] += objects
 
     def add_compression_saving(self, bucket: Bucket, version: Version, sign: int) -> None:
-        """Add the bytes that compression saves in a version to the totals of its bucket and its space. If `sign` is -1,
-        subtract them."""
+        """Add the bytes that compression saves in a version to the totals of its bucket and of its space (metadata
+        partition). If `sign` is -1, subtract them."""
         if saved_bytes := version.saved_bytes:
             for bucket_id in (bucket.bucket_id, None):
                 self.add_to_usage_row(compression_saving_key(bucket.space, bucket_id), sign * saved_bytes, 0)

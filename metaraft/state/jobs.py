@@ -149,8 +149,8 @@ def _take_job_snapshot(counters: Counters, bucket: Bucket, job: BucketJob) -> Fa
 
 
 def _update_pins_and_busy_prefixes(counters: Counters, space: int, scope: JobScope) -> None:
-    """Recompute from the running jobs which snapshots are pinned and which prefixes are busy, in both buckets of
-    `scope`."""
+    """Recompute from the running jobs which snapshots are pinned and which key prefixes a job is working on, in the
+    source and the target bucket of `scope`."""
     running = jobs_of(counters.rows, space)
     for name in dict.fromkeys((scope.bucket, scope.to_bucket)):
         bucket = _get_job_bucket(counters, name)
@@ -199,7 +199,7 @@ def advance_job(counters: Counters, space: int, command: AdvanceJob) -> Result:
 
 
 def _rename_steps_over_quota(counters: Counters, job: BucketJob, steps: tuple[JobStep, ...]) -> list[Skip]:
-    """Return the steps of a rename that would exceed a quota. The usage of the other steps is added to
+    """Return the steps of a rename job that would exceed a quota. The quota usage of the other steps is added to
     `job.reserved`."""
     rows, scope = counters.rows, job.scope
     source, target = _get_job_bucket(counters, scope.bucket), _get_job_bucket(counters, scope.to_bucket)

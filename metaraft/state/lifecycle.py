@@ -230,7 +230,8 @@ def _has_successor_version(counters: Counters, location: ObjectLocation, expiry:
 
 
 def _has_enough_newer_versions(counters: Counters, location: ObjectLocation, found: VersionRow, newer: int) -> bool:
-    """Return whether at least `newer` noncurrent versions, plus the current version, are newer than `found`."""
+    """Return whether at least `newer` noncurrent versions, plus the current version, are newer than the version
+    `found`."""
     if not 0 < newer <= NEWER_VERSIONS_MAX:
         return newer == 0
     return _count_rows(counters, location.versions, found.row_key, newer + 1) > newer

@@ -32,7 +32,7 @@ def check_lock_allows_encryption_key(rows: Reader, state: State, lock: Lock | No
     """Return the error ObjectLocked if a version with this lock must not be encrypted with the named key `key_name`, or
     None.
 
-    A protected version must not be encrypted with a key that is stored in Vault.
+    A version that object lock protects must not be encrypted with a key that is stored in Vault.
     """
     key = None if check_lock_allows_removal(state, lock, bypass=False) is None else find_named_key(rows, key_name)
     return None if key is None or key.vault is None else refused("ObjectLocked", locked_unencrypted_message(key_name))

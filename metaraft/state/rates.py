@@ -1,6 +1,7 @@
 """Applies the command that sets rate limits. Does no I/O (see `metaraft.state.machine`).
 
-The limits are stored in the row of their bucket or user, and count as access rules. So the API processes cache them.
+The limits are stored in the row of their bucket or user, and are treated as access rules. So the API processes cache
+them together with the other access rules.
 """
 
 from msgspec.structs import replace

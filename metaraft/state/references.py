@@ -36,14 +36,14 @@ from metaraft.rows.schema import (
 from metaraft.state.counters import Counters
 
 SHARED_REFERENCES_CHECKED_MAX = 4096
-"""The maximum number of a copy's chunk references that are checked for durability at feature level 3. With full chunks,
-this covers 32 GiB."""
+"""The maximum number of a copied object's chunk references that are checked for durability at feature level 3. With
+full chunks, this covers 32 GiB."""
 
 _DURABLE_CACHED_MAX = 4096
 
 _REFERENCES_PER_STRIPE = 6
-"""How many references one erasure-coded stripe counts as toward `SHARED_REFERENCES_CHECKED_MAX`. With this value, 5 GiB
-of full stripes are still checked."""
+"""How many chunk references one erasure-coded stripe counts as toward the limit `SHARED_REFERENCES_CHECKED_MAX`. With
+this value, 5 GiB of full stripes still stay within that limit."""
 
 
 class ChunkChange(msgspec.Struct, frozen=True, gc=False):
@@ -144,10 +144,10 @@ def _plan_stripe_reference(
 
 
 def _acknowledging_disks(counters: Counters, space: int, stored: StoredChunk) -> tuple[bytes, ...] | Failed:
-    """Return the registered disks that have acknowledged a chunk.
+    """Return the registered disks that have acknowledged storing a chunk.
 
     Returns the error BadBody if the chunk is invalid, and PutAgain if an acknowledgement is older than the garbage
-    collection horizon.
+    collection horizon (the revision below which unreferenced chunks may be deleted).
     """
     if len(stored.chunk_id) != CHUNK_ID_BYTES or not 0 < stored.size <= CHUNK_BYTES:
         message = f"a chunk has an id of {CHUNK_ID_BYTES} bytes and 1 to {CHUNK_BYTES} bytes, not {stored.size}"

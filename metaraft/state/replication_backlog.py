@@ -252,8 +252,8 @@ def mark_link_copying_existing_versions(counters: Counters, space: int, link_id:
 
 
 def prioritize_key_in_backlog(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
-    """Give the versions of an already replicated key that wait in the replication backlog priority over the versions of
-    other keys that existed before the replication rule."""
+    """Give priority in the replication backlog to the waiting versions of a key that has already been replicated. They
+    are sent before those versions of other keys that existed before the replication rule."""
     if _is_copying_existing_versions(counters, link) and stored.next_backlog_entry(
         counters.rows, bucket.space, link.link_id, key
     ):

@@ -89,7 +89,7 @@ def _find_queued_version(
     return _VersionQueuedForRewrite(bucket, key, found, queued, part_sizes(found.version.body))
 
 
-# ---- staging
+# ---- storing the rewritten parts
 
 
 def stage_rewritten_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result:
@@ -153,8 +153,8 @@ def _references_before_index(begun: Part | None, start: int, seal: bytes) -> tup
     """Return the chunk references of a partly rewritten part that precede the index `start`, or None if `start` does
     not continue the part.
 
-    Each attempt to encrypt a part has its own encryption key and `seal`, so the references of two attempts must not be
-    joined.
+    Each attempt to encrypt a part has its own encryption key, stored wrapped in `seal`, so the references of two
+    attempts must not be joined.
     """
     if not start:
         return ()
@@ -162,10 +162,10 @@ def _references_before_index(begun: Part | None, start: int, seal: bytes) -> tup
 
 
 def _starts_where_kept_chunks_end(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
-    """Return whether the command's new chunks start at the byte offset where the `kept` references end.
+    """Return whether the command's new chunks start at the byte offset where the `kept` chunk references end.
 
-    Two attempts to rewrite a part may split it into different chunks. Only an encrypted part has a `seal` that
-    distinguishes the attempts.
+    This check is needed because two attempts to rewrite a part may split it into different chunks. Only an encrypted
+    part has a `seal` (its encrypted key and digests) that distinguishes the attempts.
     """
     return not (command.compress or command.decompress) or command.offset == _total_length(kept)
 
@@ -201,7 +201,7 @@ def _plan_staged_references(
     source: Part,
     kept: tuple[ChunkRef, ...],
 ) -> list[ChunkChange] | Failed:
-    """Validate the references that a command appends after the `kept` references of a part.
+    """Validate the chunk references that a rewrite command appends after the `kept` references of a part.
 
     Returns the changes to chunk rows, or an error if the references do not fit the queued rewrite.
     """
@@ -227,10 +227,10 @@ def _plan_staged_references(
 def _start_collecting_rewritten_parts(
     counters: Counters, queued_version: _VersionQueuedForRewrite, command: StagePart, revision: int
 ) -> RewriteDraft:
-    """Create the draft that collects the new parts of a version.
+    """Create the draft of a rewrite, which collects the new parts of a version.
 
-    The draft inherits the nonce and the ASSEMBLY row of the upload that it replaces, so that a repeated request to
-    complete that upload still gets its result.
+    The draft inherits the upload id's nonce and the ASSEMBLY row (the reference count of the parts) from the upload
+    that it replaces, so that a repeated request to complete that upload still gets its result.
     """
     body, space = queued_version.found.version.body, queued_version.bucket.space
     source_id = body.upload_id if isinstance(body, AssembledBody) else bytes(NONCE_BYTES)
@@ -244,7 +244,7 @@ def _total_length(references: tuple[ChunkRef, ...]) -> int:
     return sum(ref.length for ref in references)
 
 
-# ---- swapping
+# ---- replacing a version's content
 
 
 def commit_rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:

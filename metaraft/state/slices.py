@@ -115,8 +115,8 @@ def fenced_by_work_share[C: CommandWithLeaseEpoch](
     """Wrap a command handler so that the command fails with StaleSteward unless its epoch is that of a steward's
     current share of the background work.
 
-    A command with the epoch of the steward lease fails with NoSlices instead, because StaleSteward would also stop the
-    other workers of a steward of an earlier release.
+    A command that carries the epoch of the steward lease, not of a share, fails with NoSlices instead. A steward of an
+    earlier release would react to StaleSteward by also stopping its other workers.
     """
     by_lease = fenced_by_lease(apply)
 
@@ -179,7 +179,8 @@ def replace_blocking_reason(counters: Counters, obstacles: BlockingReasons, epoc
 
 
 def _wake_idle_stewards(counters: Counters) -> bool:
-    """Wake all idle stewards by making their renewals due now. Returns whether any steward was idle."""
+    """Wake all idle stewards by making the renewals of their work shares due now. Returns whether any steward was
+    idle."""
     lease, shares, now_ms = read_lease(counters), read_steward_shares(counters.rows), counters.state.state_time_ms
     due_ms = now_ms - STEWARD_LEASE_MS // 3 - 1
     held = tuple(replace(one, renewed_ms=due_ms) if one.renewed_ms > now_ms else one for one in shares.held)

@@ -95,7 +95,7 @@ class VersionRow(msgspec.Struct, frozen=True, gc=False):
         return type(self.version.body) is DeleteMarker
 
 
-# ---- finding
+# ---- lookups
 
 
 def locate_object(bucket: Bucket, key: str) -> ObjectLocation | Failed:

@@ -69,8 +69,8 @@ More commands than this never fit in `INLINE_BYTES_MAX`, so a backlog need not b
 """
 
 INLINE_CONTENT_BYTES_MAX = 480 * 1024
-"""The additional bytes of small objects' content that entries executed on the event loop may have. Content is only
-copied, so it is counted separately."""
+"""The additional budget, in bytes, for the content of small objects in the log entries that are executed on the event
+loop. Content is cheap because it is only copied, so it is counted separately from the other bytes of the entries."""
 
 LINGER_S = 0.1
 """How long a follower gathers committed entries before it applies them. This is one heartbeat interval."""
@@ -157,8 +157,8 @@ class _ApplyWorkKind(Enum):
     HEAVY = auto()
     LIGHT = auto()
     OBJECT_WRITES = auto()
-    """Cheap object writes whose effect is visible only to queries. Unlike a new feature level or member, they need not
-    be committed to the database immediately."""
+    """Cheap object writes whose effect is visible only to queries. Unlike entries that change the feature level or the
+    membership, they need not be committed to the database immediately."""
     MANY_OBJECT_WRITES = auto()
     """Like OBJECT_WRITES, but too many to execute on the event loop."""
 
@@ -364,8 +364,8 @@ class Applier:
             self._is_in_slice = False
 
     async def _on_full_disk(self, error: OSError) -> None:
-        """Handle a full disk by halving the number of entries per attempt, or by waiting if even one entry did not
-        fit."""
+        """Handle a full disk by halving the number of log entries applied per attempt, or by waiting if even one entry
+        did not fit."""
         if self._entries_max > 1:
             self._entries_max //= 2
             await trio.lowlevel.checkpoint()
@@ -417,9 +417,10 @@ class Applier:
             self._awaiting.unpark_all()
 
     async def _keep_transaction_open(self, transaction: _Transaction, seconds: float) -> None:
-        """Keep the transaction open so that `advance_commit_index` can add entries to it.
+        """Keep the database transaction open so that `advance_commit_index` can add log entries to it.
 
-        Returns when the next entries do not fit, a read needs them, or `seconds` have passed.
+        Returns when the next entries do not fit in the transaction, a read is waiting for its entries, or `seconds`
+        have passed.
         """
         self._open, self._committed = transaction, trio.Event()
         with trio.move_on_after(seconds, shield=True):
@@ -469,8 +470,8 @@ class Applier:
     def _execute_newly_committed_entries(
         self, transaction: _Transaction, report: _ReportResults, *, is_in_thread: bool = False
     ) -> bool:
-        """Execute the object writes that have been committed meanwhile in the open transaction. Return whether it may
-        stay open."""
+        """Execute, in the open database transaction, the object writes that Raft has committed in the meantime. Return
+        whether the transaction may stay open."""
         commit = self.commit
         while self._read_to <= self.applied and transaction.size < SLICE_BYTES_MAX:
             if transaction.last >= commit:

@@ -558,14 +558,15 @@ class Store:
 
     @property
     def preallocated(self) -> Preallocation:
-        """The preallocated space after the last page, or the disk's free space if the file system cannot
-        preallocate."""
+        """The bytes that are preallocated after the database's last page, or the disk's free space if the file system
+        cannot preallocate."""
         if self._preallocated_end == _CANNOT_PREALLOCATE:
             return Preallocation(free_bytes(self._directory), self._preallocate_bytes)
         return Preallocation(self._preallocated_end - self.used_bytes, self._preallocate_bytes)
 
     def preallocate(self) -> None:
-        """Preallocate space after the last page, so that applying does not fail when other files fill the disk.
+        """Preallocate space after the database's last page, so that applying log entries does not fail when other files
+        fill the disk.
 
         Blocks. Raises OSError if the drive fails, but not if the disk is full or the file system cannot preallocate.
         """
@@ -587,7 +588,8 @@ class Store:
     def summarize(self) -> StoreSummary:
         """Return a summary of the database's current state. This is cheap."""
         with translate_lmdb_errors(self._directory):
-            # Excludes the row with the log entry fingerprints, so that the count matches that of earlier releases.
+            # Excludes the row that stores the fingerprints of log entries, so that the row count matches that of
+            # earlier releases.
             rows = self._env.stat()["entries"] - bool(self.landmarks)
         return StoreSummary(
             applied=self.applied,

@@ -34,11 +34,13 @@ HASH_POINTS_KEPT = 64
 apart."""
 
 DISPUTE_TIMEOUT_S = 5.0
-"""How long the leader waits for missing reports when row checksums differ and no majority agrees yet."""
+"""How long the leader waits for the members that have not reported their row checksum, when the reported checksums
+differ and no majority agrees yet."""
 
 
 class Difference(NamedTuple):
-    """A description of how a member's rows differ from the others'. `certain` means that a majority has other rows."""
+    """A description of how a member's database rows differ from the other members'. `certain` means that a majority of
+    the members agree on different rows."""
 
     text: str
     certain: bool
@@ -63,7 +65,7 @@ class DivergenceDetector:
         self.set_majority_slots(slots)
 
     def set_majority_slots(self, slots: Collection[int]) -> None:
-        """Set the slots whose majority decides which checksum is correct.
+        """Set the members, by slot number, whose majority decides which row checksum is correct.
 
         The checksums of other members are dropped, because they must not count towards that majority.
         """
@@ -88,8 +90,12 @@ class DivergenceDetector:
             self._differs_since.pop(index, None)
 
     def resolve_checksum_mismatch(self, now: float) -> Divergence | None:
-        """On the leader, return the newest checksum mismatch that can be decided now, or None. Also store it with
-        `set_checksum_mismatch`."""
+        """On the leader, return the newest mismatch between the members' row checksums that can be decided now, or
+        None. Also store it with `set_checksum_mismatch`.
+
+        A mismatch can be decided once a majority has the same checksum, all members have reported theirs, or
+        `DISPUTE_TIMEOUT_S` has passed.
+        """
         for index in sorted(self._differs_since, reverse=True):
             hashes = self._known[index]
             most = max(Counter(hashes.values()).values())
@@ -107,7 +113,8 @@ class DivergenceDetector:
             self._dispute = (dispute, right)
 
     def find_own_row_difference(self) -> Difference | None:
-        """Return the difference that requires this member to stop, or None if its rows are not known to be wrong."""
+        """Return the checksum mismatch that shows that this member's rows are wrong, so that it must stop. Return None
+        if its rows are not known to be wrong."""
         if self._dispute is None:
             return None
         dispute, right = self._dispute
@@ -117,8 +124,8 @@ class DivergenceDetector:
         return describe_row_difference(dispute, self._slot, mine, right, self._majority)
 
     def describe_differing_members(self) -> dict[int, str]:
-        """On the leader, describe each member whose rows differ, keyed by slot. A member is listed until its checksums
-        agree again."""
+        """On the leader, describe each member whose database rows differ from the other members', keyed by the member's
+        slot number. A member is listed until its checksums agree again."""
         if self._dispute is None:
             return {}
         dispute, right = self._dispute

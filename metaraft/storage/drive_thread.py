@@ -1,7 +1,8 @@
 """A thread for calls that usually return immediately, but block for as long as their drive is frozen.
 
-The event loop blocks on such a call too, but only for a moment. That costs a fraction of a round trip through the loop
-(`metaraft.storage.latency`). A sole voter syncs this way, because no other member can answer reads for it.
+The event loop waits for such a call synchronously, but only for a moment. That costs a fraction of the time needed to
+pass the result back through the loop (`metaraft.storage.latency`). The only voter of a cluster syncs this way, because
+no other member can answer reads while its event loop is blocked.
 """
 
 import threading

@@ -116,7 +116,7 @@ def read_applied_index_row(rows: Reader) -> AppliedRow:
 def read_entry_fingerprints(rows: Reader, cluster_id: str) -> tuple[Landmark, ...]:
     """Read the stored landmarks (fingerprints of log entries). Raises Corrupt (RowRot) if their row is damaged.
 
-    A restored cluster begins a new history, so landmarks that were stored under another cluster id are ignored.
+    A restored cluster begins a new Raft log, so landmarks that were stored under another cluster id are ignored.
     """
     owner, landmarks = _decode_landmarks(row) if (row := rows.get(LANDMARKS_KEY)) else ("", ())
     return landmarks if owner == cluster_id else ()

@@ -22,7 +22,8 @@ def store_directory(config: Config, node: MemberConfig) -> Path:
 
 
 def open_journal(config: Config, node: MemberConfig) -> Journal:
-    """Open the journal of a stopped member, and check that it has the incarnation given in the configuration."""
+    """Open the journal of a stopped member, and check that it has the incarnation (the number that distinguishes a
+    member from those it replaced) given in the configuration."""
     folder = journal_directory(config, node)
     return Journal.open(
         folder, cluster_id=config.cluster_id, slot=node.slot, incarnation=node.incarnation, limits=config.limits

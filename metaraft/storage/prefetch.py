@@ -65,10 +65,10 @@ THREADS_MAX = 16
 """The maximum number of threads that prefetch pages for one group of log entries."""
 
 SAMPLE_KEYS = 24
-"""About how many keys are sampled to decide whether prefetching is worthwhile.
+"""About how many keys are sampled to decide whether prefetching their database pages is worthwhile.
 
-If this many evenly spread keys are cached, the few uncached pages among the other keys cost less than looking up all
-keys.
+If this many evenly spread keys are cached, prefetching is skipped: reading the few uncached pages of the other keys on
+demand costs less than looking up all keys in advance.
 """
 
 type _Cursor = lmdb.Cursor[memoryview]
@@ -94,7 +94,8 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 def needs_prefetch_dry_run(envelope: bytes) -> bool:
-    """Return whether the leader should call `prefetch_command` for an encoded envelope. The envelope may be invalid."""
+    """Return whether the leader should call `prefetch_command` for an encoded envelope (a command with its request
+    metadata). The envelope may be invalid."""
     try:
         return _decode_start(envelope).command.type not in _TAGS_WITH_KEY_FUNCTION
     except UNDECODABLE:
@@ -102,8 +103,8 @@ def needs_prefetch_dry_run(envelope: bytes) -> bool:
 
 
 async def prefetch_command(readers: ReadTransactionRunner, envelope: bytes) -> None:
-    """Load the pages that an encoded command needs, by executing it as a dry run in a thread. The envelope may be
-    invalid.
+    """Load the database pages that an encoded command needs, by executing it as a dry run in a thread. The encoded
+    command may be invalid.
 
     Raises lmdb.Error if the database cannot be read.
     """
@@ -160,11 +161,12 @@ def _run_prefetch_jobs(rows: Reader, cursor: _Cursor, jobs: Iterable[_PrefetchJo
         if isinstance(job, Envelope):
             _dry_run_command(rows, job)
         elif cursor.set_range(job):
-            cursor.prev()  # also loads the previous row, because the state machine verifies both neighbours of a key
+            # Also loads the previous row, because the state machine verifies the rows before and after a key.
+            cursor.prev()
 
 
 def _dry_run_command(rows: Reader, envelope: Envelope) -> None:
-    with suppress(Exception):  # may fail: the command is unchecked, and these rows may be older than it assumes
+    with suppress(Exception):  # may fail: the command is not validated, and these rows may be older than it assumes
         apply_as_dry_run(overlay := DryRunOverlay(rows, {}), envelope.space, envelope.command)
         for key in overlay.written:
             rows.first(key, key)
@@ -180,7 +182,8 @@ def _list_prefetch_jobs(rows: Reader, batches: Iterable[DecodedBatch]) -> list[_
                     jobs += keys_of(planning, envelope.space, envelope.command)
                 except Exception:  # noqa: BLE001, S110 - the state machine will refuse this command
                     pass
-            # A batch with checked versions was proposed by this member, which has already done this dry run.
+            # `has_checked_versions` means that this member proposed the batch, so it has already done the dry run of
+            # this command.
             elif not batch.has_checked_versions:
                 jobs.append(envelope)
     return jobs
@@ -198,8 +201,8 @@ class _KeyLookupContext(dict[str, int]):
     def __init__(self, rows: Reader) -> None:
         self.rows = rows
         self.trashed: dict[int, Iterator[bytes]] = {}
-        """For each space, the remaining keys of trashed chunks, without those that earlier commands in this group will
-        process."""
+        """For each space (deduplication namespace), the remaining keys of the chunks that are queued in the trash. It
+        omits the keys that earlier commands in the same group of log entries will process."""
 
     def __missing__(self, name: str) -> int:
         row = self.rows.get(bucket_name_key(name))

@@ -1,7 +1,7 @@
-"""An in-memory view of a database with additional entries applied, for reads while the drive rejects writes.
+"""An in-memory view of a database with additional log entries applied, for reads while the drive rejects writes.
 
-Applying is a pure function, so executing the entries in memory gives the same rows. Only the changed rows are in
-memory.
+Applying entries is deterministic, so executing them in memory gives the same rows as executing them on disk. Only the
+changed rows are in memory.
 """
 
 import heapq
@@ -64,8 +64,8 @@ class InMemoryPreview:
         self.on_close()
 
     def apply(self, entries: Iterable[Entry]) -> None:
-        """Execute the entries that follow `applied`, in memory. Raises UnknownMeaning if a later release wrote one of
-        them."""
+        """Execute the log entries that follow the index `applied`, in memory. Raises UnknownMeaning if a newer release
+        of Trilith wrote one of them."""
         with translate_lmdb_errors(self._directory):
             for entry in entries:
                 assert entry.index == self.applied + 1, "entries must be applied in order, without a gap"

@@ -71,18 +71,19 @@ class ScrubChecksum:
 
     def __init__(self, position: bytes = b"", rows: int = 0, total: int = 0) -> None:
         self.position = position
-        """The scrub's position: all rows below this key have been counted."""
+        """The scrub's position: all rows below this key are included in its sum of row hashes."""
         self.rows = rows
         self._sum = total
         self._changes_during_piece: list[RowChange] | None = None
 
     @property
     def set_hash(self) -> int:
-        """The sum of the hashes of the counted rows, in their current state."""
+        """The sum of the hashes of the rows that the scrub has read so far, in their current state."""
         return self._sum % SET_HASH_MODULUS
 
     def set_hash_after_changes(self, changes: Sequence[RowChange]) -> int:
-        """Return the sum of the hashes of the counted rows as it will be once `changes` are committed."""
+        """Return the sum of the hashes of the rows that the scrub has read so far, as it will be once `changes` are
+        committed."""
         return (self._sum + _sum_changes_in_range(changes, b"", self.position)) % SET_HASH_MODULUS
 
     def begin_row_range(self) -> None:
@@ -124,15 +125,17 @@ class Scrub:
         self._set_hash = int.from_bytes(applied.set_hash)
         self._tally = ScrubChecksum()
         self._inode = self._read_inode()
-        # Start of the scrub: wall-clock time, and monotonic time excluding downtime.
+        # The start of the scrub, once in wall-clock time, and once in monotonic time that excludes the member's
+        # downtime.
         self._began_ms, self._began_at = 0, 0.0
         self._stored_at = time.monotonic()
         self._took_s = 0.0
         self._has_file = False
         self.rounds = 0
         self.waited_s = 0.0
-        """How long the scrub has waited for commits while reading its latest range of rows. That time delays no client,
-        so it does not lengthen the following pause."""
+        """How long the scrub has waited for commits while reading its latest range of rows. The scrub pauses after each
+        range so that it does not slow clients down. The waiting delays no client, so it does not lengthen that pause.
+        """
         self.is_continued = False
         """Whether the latest scrub was begun by an earlier process and resumed by this one."""
         valid = [
@@ -158,9 +161,10 @@ class Scrub:
         return running_s * max(1.0, rows / max(1, self.rows))
 
     def build_saved_progress(self, changes: Sequence[RowChange], index: int, set_hash: int) -> ScrubBookmark | None:
-        """Return the scrub's progress, to be stored in the transaction whose `changes` lead to `index` and `set_hash`.
+        """Return the scrub's progress, to be stored in the transaction whose row `changes` bring the database to log
+        index `index` and to the checksum `set_hash`.
 
-        Return None unless a long scrub is running.
+        Return None unless a scrub has been running long enough to save its progress.
         """
         with self._lock:
             return self._build_saved_progress_locked(changes, index, set_hash)
@@ -168,9 +172,10 @@ class Scrub:
     def commit_and_track_changes(
         self, commit: Callable[[], None], changes: Sequence[RowChange], index: int, set_hash: int
     ) -> None:
-        """Call `commit` under the scrub's lock, and add the transaction's `changes` to the scrub's sum. Blocks.
+        """Call `commit` under the scrub's lock, and add the transaction's `changes` to the scrub's running sum of row
+        hashes. Blocks.
 
-        `index` and `set_hash` are the database's state after the transaction.
+        `index` and `set_hash` are the database's log index and row checksum after the transaction.
         """
         with self._lock:
             commit()
@@ -298,8 +303,8 @@ def _verify_rows_until(txn: "lmdb.Transaction[bytes]", position: bytes, until: f
 
 
 async def scrub_forever(scrub: Scrub, every_s: float, done: Callable[[], None]) -> None:
-    """Start a scrub every `every_s` seconds until cancelled, and call `done` after each. None starts while the process
-    sleeps.
+    """Start a database scrub every `every_s` seconds until cancelled, and call `done` after each. No scrub starts while
+    the process is idle and leaves its drives unused.
 
     Raises DiskFailed if the scrub finds damage or the drive fails.
     """

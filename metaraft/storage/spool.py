@@ -2,7 +2,8 @@
 
 * The keys of a transaction are recorded before it becomes visible. So a reader that sees a transaction finds its keys.
 * Recording a key that has not changed is harmless, so a commit may fail after its keys were recorded.
-* Each copy has a **spool** of keys, with a size limit. Beyond the limit the copy fails, so that no commit has to wait.
+* Each running copy has a queue of changed keys, its **spool**, with a size limit. Beyond the limit the copy fails, so
+  that no commit has to wait.
 """
 
 import threading
@@ -17,8 +18,8 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 SPOOL_BYTES_MAX = 64 * MIB
-"""The most memory that one database copy may use for changed keys, if the process has no memory limit. This is about a
-million keys, or a minute of writes at the highest rate."""
+"""The most memory that a copy of the database may use to track the keys that change while it is being made, if the
+process has no memory limit. This is about a million keys, or a minute of writes at the highest rate."""
 
 _ENTRY_BYTES = 128  # Python's memory overhead for each transaction, in addition to its keys
 

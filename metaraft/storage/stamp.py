@@ -22,7 +22,8 @@ from metaraft.rows.lmdb import DATA_FILE
 FILE = "stamp"
 
 SMALL_DATABASE_BYTES_MAX = 32 * MIB
-"""The size up to which a database or mirror is verified completely at each start. That takes less than a second."""
+"""The size up to which a metadata database or its mirror copy is verified completely at each start. That takes less
+than a second."""
 
 _KEY = b"stamp"
 _AT_FDCWD, _STATX_BTIME, _STATX_BYTES, _BTIME = -100, 0x800, 256, slice(80, 92)  # statx(2)
@@ -46,7 +47,7 @@ class Stamp(msgspec.Struct, frozen=True):
     """The information that one run of a member leaves for the next run.
 
     `stop` is None while the member runs, and after a crash. `damage` describes the damage that the last process has
-    found. `restarts_s` has the Unix times of such findings since the last clean stop.
+    found. `restarts_s` has the Unix times at which damage was found since the last clean stop.
     """
 
     inode: str = ""
@@ -100,7 +101,7 @@ def read_inode_id(file: Path) -> str:
 def hash_small_database(file: Path, used_bytes: int) -> bytes:
     """Return the hash of a small database file, or empty bytes for a large one. Raises OSError if the read fails.
 
-    The hash also covers the pages that have no checksum.
+    The hash covers the entire file, so it also reveals damage to the pages that have no checksum of their own.
     """
     if used_bytes > SMALL_DATABASE_BYTES_MAX:
         return b""

@@ -47,9 +47,9 @@ class SlowSyncMonitor:
                 del self._syncs[thread]
 
     def longest_wait_s(self, *, stops_steps: bool | None = None) -> float:
-        """Return how long the oldest running sync has lasted, or 0 if none is slow.
+        """Return how long the oldest running disk sync has lasted, or 0 if none is slow.
 
-        If `stops_steps` is given, only the syncs with that value count.
+        If `stops_steps` is given, only the syncs whose own `stops_steps` flag has that value are considered.
         """
         if not self._syncs:
             return 0.0

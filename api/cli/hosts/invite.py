@@ -14,7 +14,7 @@ from api.host.first_start import client_connection_instructions
 from api.host.joining.copies import raise_to_three_copies, should_raise_copies
 from api.host.joining.invite import FAULT_TOLERANT_HOSTS_MIN, invite_hosts
 from api.host.joining.opening import (
-    check_public_access,
+    check_options_for_remote_clients,
     open_cluster_to_other_hosts,
     open_cluster_to_remote_clients,
     other_host_addresses,
@@ -78,7 +78,7 @@ def invite(
         access = dataclasses.replace(
             access, certificate=readable_input_path(access.certificate), key=readable_input_path(access.key)
         )
-        check_public_access(config, access)
+        check_options_for_remote_clients(config, access)
     config = open_cluster_to_other_hosts(config, address)
     if access is not None:
         config = open_cluster_to_remote_clients(config, access)

@@ -332,8 +332,8 @@ def _repair_progress_lines(repair: RepairFacts) -> Iterator[str]:
     """Yield lines about the progress of the steward's replica scan or repair."""
     if repair.is_scanning:
         yield f"scanning replicas: {repair.made} created, {plural(repair.checked, 'chunk')} checked so far"
-    # The repair step stays at "counting" (the replica scan) while any chunk is lost, so print nothing for that step if
-    # no repairs are left.
+    # While any chunk is lost, the steward's repair step stays at "counting" (its scan of all replicas). So if no
+    # repairs are left, do not print that step as if it were in progress.
     elif repair.step != "done" and (repair.left or repair.step != "counting"):
         left = (
             f"{repair.left} ({human_bytes(repair.left_bytes)}) left"

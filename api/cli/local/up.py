@@ -169,7 +169,8 @@ def service(directory: str | None, user: str, edge: str | None) -> None:
     if os.access(folder / FILE_NAME, os.R_OK):
         config = load(folder / FILE_NAME)
         drives += [config.path(node.directory) for nodes in (config.member, config.chunkd) for node in nodes]
-        # Replacing a metadata member writes to the parent of the member's folder, so the unit lists that parent.
+        # Replacing a metadata member writes to the parent of the member's folder, so the systemd unit lists that parent
+        # as writable.
         drives += [config.path(node.directory).parent for node in config.member]
         drives += [config.path(config.audit.directory)]
     else:

@@ -86,7 +86,8 @@ def parse_remote_path(text: str) -> RemotePath:
 
 
 def run_trilith_command(name: str, *words: object, on: tuple[RemotePath | str, ...]) -> None:
-    """Run a `trilith` command with the credentials of the one alias that the arguments in `on` use."""
+    """Run a `trilith` command with the credentials of the `mc` alias that the paths in `on` refer to. They must all use
+    the same alias."""
     if len(accesses := {location.access for location in on if isinstance(location, RemotePath)}) != 1:
         raise click.UsageError("this command needs exactly one known alias; `mc alias set` adds one")
     command = load_command(entry.source) if isinstance(entry := LISTED_COMMANDS[name], LazyCommand) else entry

@@ -115,8 +115,8 @@ def _ensure_metrics_token(config: Config, file: Path) -> bool:
     except FileNotFoundError:
         if any_node_uses_tcp(config):
             write_file(file, f"{derive_metrics_tokens(config)[0]}\n".encode(), 0o600)
-        # A cluster without TCP has only one host, so use a random token, which stays valid when the cluster key is
-        # replaced.
+        # A cluster that does not use TCP between its processes has only one host, so no other host must derive the same
+        # metrics token. Use a random token, which stays valid when the cluster key is replaced.
         else:
             make_token_file(file)
         print_message(f"created {shown}; Prometheus needs this file")

@@ -139,8 +139,8 @@ class BucketChanges:
             found["feed"] = msgspec.to_builtins(set_change_feed(client, bucket, on=self.feed))
         if self.redundancy_request_fields:
             found |= put("copies", self.redundancy_request_fields)
-        # Set compression and encryption of existing objects after the replication scheme, so that each object is
-        # rewritten only once.
+        # Set compression and encryption of existing objects after the storage scheme (replicas or erasure coding), so
+        # that each object is rewritten only once.
         if self.sets_compression:
             found["compression"] = set_bucket_compression(
                 client, bucket, compress=self.compress, encrypted=self.compress_encrypted, existing=self.existing

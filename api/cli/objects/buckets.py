@@ -107,7 +107,8 @@ def rb(bucket: str, recursive: bool, force: bool, bypass: bool, cluster: Selecte
     locked = SkippedObjects("could not be deleted because of a lock, so the bucket was kept")
     with cluster.client() as client:
         found = _fetch_setting_if_allowed(client, bucket_path(bucket)) if recursive else {}
-        # If `bucket` is a snapshot alias, the response describes the underlying bucket, so compare the names.
+        # If `bucket` is a snapshot alias, the response describes the underlying bucket. Compare the names, so that the
+        # underlying bucket's snapshots do not count as the alias's own.
         keeps_past = found.get("keeps_past") and found["name"] == bucket
         if keeps_past and not force:
             reason = "has snapshots or a history, so nothing was deleted; with --force they are removed too"
@@ -146,7 +147,7 @@ def _delete_bucket_contents(client: Client, bucket: names.Name, locked: SkippedO
 
     removed = sum(1 for _ in remove_objects(client, listed(markers=False), bypass=bypass, on_locked=keep))
     for _ in remove_objects(client, (marker for marker in listed(markers=True) if marker.key not in kept)):
-        pass  # the delete marker of a locked version is kept, or the version would become visible again
+        pass  # keep a locked version's delete marker, or the version would become visible again
     for upload in listings.list_uploads(client, bucket):
         multipart.abort_upload(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
     return removed

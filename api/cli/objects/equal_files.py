@@ -29,13 +29,14 @@ _FINGERPRINT_BYTES = 16
 
 
 class SyncedFileCache:
-    """The fingerprints of files that are identical to their objects: `known` from previous runs of `sync`, and
-    `confirmed` by this run."""
+    """The fingerprints by which `sync` recognizes local files that are identical to their objects: `known` from
+    previous runs, and `confirmed` by this run."""
 
     def __init__(self, known: set[bytes]) -> None:
         self.known = known
         self.confirmed: set[bytes] = set()
-        # Files changed after this time get no cached fingerprint. The time is computed once, before any file is read.
+        # Files changed after this time are too recent for their fingerprints to be cached. The time is computed once,
+        # before any file is read.
         self._settled_s = time.time() - UNCHANGED_S_MIN
 
     def file_still_matches_object(self, file_stat: os.stat_result, key: str, etag: str) -> bool:
@@ -60,9 +61,11 @@ def stat_for_fingerprint(file: Path) -> os.stat_result:
 
 @contextlib.contextmanager
 def open_synced_file_cache(endpoint: str, folder: Path, target: Name, *, read_only: bool) -> Iterator[SyncedFileCache]:
-    """Open the fingerprint cache for a folder and a target, and save it on exit.
+    """Open the cache of file fingerprints that `sync` uses to recognize unchanged files, for a folder and a target.
+    Save the cache on exit.
 
-    A complete run drops the fingerprints that it did not confirm. An interrupted run only adds fingerprints.
+    A complete run keeps only the fingerprints of files that it found identical to their objects. An interrupted run
+    only adds fingerprints.
     """
     pair = repr((endpoint, os.path.realpath(folder), target.bucket, with_trailing_slash(target.key)))
     path = resume_state.uploads_folder().with_name("synced") / hashlib.sha256(pair.encode()).hexdigest()[:32]

@@ -196,7 +196,8 @@ def clear(
             return
         path = f"{bucket_path(where.bucket)}/lock"
         found = decode(client.call("GET", path), dict[str, Any])
-        # Skipped without a default retention, because the PUT would enable object lock on a bucket that lacks it.
+        # Send the PUT only if there is a default retention to remove, because the PUT would enable object lock on a
+        # bucket that lacks it.
         if found["default"]:
             found = decode(put_json(client, path, default=None), dict[str, Any])
     _print_bucket_lock(where.bucket, found, as_json=as_json)

@@ -2,8 +2,8 @@
 
 A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
 stored secrets are encrypted again with it. The previous key is kept, and still decrypts temporary credentials. So every
-process can decrypt every secret, even while the hosts are changed one after another. From level 3 on, each step reaches
-all hosts (`api.host.sharing`).
+process can decrypt every secret, even while the hosts are changed one after another. From feature level 3 on, each step
+is distributed to all hosts (`api.host.sharing`).
 """
 
 import secrets

@@ -210,7 +210,8 @@ def _kms_request_body(users: tuple[str, ...], **options: str | None) -> dict[str
 
 
 def _wait_until_data_keys_rewrapped(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
-    """Poll the key until all its objects are rewrapped, and return its final state.
+    """Poll the KMS key until the data keys of all its objects are rewrapped (encrypted again with its newest version),
+    and return its final state.
 
     Raises Refused if the key is disabled (NamedKeyDisabled) or cannot be used (NamedKeyUnusable).
     """

@@ -1,8 +1,8 @@
 """Decides who may administer the cluster: the root key, and callers whose policy allows one of the `CLUSTER_ACTIONS`.
 
 Only users and roles of the root key's account qualify, because every other account writes its own policies. The
-policies are read again for each request, and the call's reads and commits confirm the decision
-(`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
+policies are read again for each request, and the request's metadata reads and commits confirm that the decision is
+still valid (`api.core.access.authorization_state`). The root key needs no query, so it works without a quorum.
 """
 
 from api.core.access.call import Call
@@ -21,8 +21,8 @@ class AdminAuthorizer:
         self._keyring = keyring
 
     async def require(self, action: str, call: Call, context: Context) -> None:
-        """Check that the caller may perform an administrative action, and mark the call as an operator's. An empty
-        action is reserved for the root key.
+        """Check that the caller may perform an administrative action, and mark the call as made by an operator. If the
+        action is the empty string, only the root key is allowed.
 
         Raises Refused (Unauthorized, AccessDenied, InvalidCredentials), Unavailable.
         """

@@ -29,8 +29,8 @@ class SnapshotAliasResolver:
         self._names: dict[str, str] = {}
 
     async def bucket_of_alias(self, name: str, call: Call) -> str:
-        """Return the name of the bucket behind an alias, or the name itself if it is not an alias. Raises Refused
-        (NoSuchBucket), Unavailable."""
+        """Return the name of the bucket behind a snapshot alias, or the name itself if it is not an alias. Raises
+        Refused (NoSuchBucket), Unavailable."""
         if name in self._names or parse_alias(name) is None:
             return self._names.get(name, name)
         bucket = (await call.read(self._meta, GetBucket(name))).bucket
@@ -41,7 +41,8 @@ class SnapshotAliasResolver:
 
 
 def check_alias_action_is_read_only(action: str, alias: str, call: Call) -> None:
-    """Check that an action on an alias only reads. Raises Refused (AccessDenied) otherwise."""
+    """Check that an action on a snapshot alias (a bucket name that addresses a snapshot) only reads. Raises Refused
+    (AccessDenied) otherwise."""
     if not action.startswith(_READ_ACTION_PREFIXES):
         call.notes.record_denial("a snapshot alias is read-only")
         raise Refused(

@@ -48,11 +48,11 @@ upload has a later deadline. And a reference cycle in each request causes garbag
 
 
 class AuthorizationState[C](msgspec.Struct):
-    """The authorization decisions of one call. They hold unless one of their `subjects` (the users, keys, buckets and
-    so on whose rules were used) has changed since `revision`, the version of the access rules.
+    """The authorization decisions of one call. They are valid unless one of their `subjects` (the users, keys, buckets
+    and so on whose rules were used) has changed since `revision`, the version of the access rules.
 
-    Code that reads rules for a decision must add their subjects. `confirmed` is true once a read or commit has shown
-    that the decisions held after the call began.
+    Code that reads rules for a decision must add their subjects. `confirmed` is true once a metadata read or commit has
+    shown that the decisions were still valid after the call began.
     """
 
     revision: int = 0
@@ -65,14 +65,15 @@ class AuthorizationState[C](msgspec.Struct):
 
     @property
     def objects(self) -> AuthorizedObjects:
-        """The objects that the decisions depend on, with their access attributes, for a commit to verify."""
+        """The objects that the authorization decisions depend on, with the attributes that those decisions used, so
+        that a metadata commit can verify that they are unchanged."""
         return tuple([(name, authorization_attributes(self._versions[name])) for name in self._decisive])
 
     async def record_dependency_on_object(
         self, name: ObjectName, read: Callable[[], Awaitable[Version | None]]
     ) -> Version | None:
-        """Record that a decision depends on an object, and return the version that the call last read. If the call has
-        not read the object, call `read`."""
+        """Record that an authorization decision depends on an object, and return the object version that the request
+        last read. If the request has not read the object, call `read`."""
         if name not in self._versions:
             self._versions[name] = await read()
         self._decisive[name] = None
@@ -83,7 +84,8 @@ class AuthorizationState[C](msgspec.Struct):
         return self._versions.get(name)
 
     def record_version(self, name: ObjectName, version: Version) -> None:
-        """Record the version that a read has returned. The caller must call `Call.confirm_authorization` afterwards."""
+        """Record the object version that a metadata read has returned. The caller must call
+        `Call.confirm_authorization` afterwards."""
         if (
             self._decisive
             and name in self._decisive
@@ -93,13 +95,14 @@ class AuthorizationState[C](msgspec.Struct):
         self._versions[name] = version
 
     def forget_object_versions(self) -> None:
-        """Forget the recorded object versions, so that later decisions read their objects again."""
+        """Forget the object versions that earlier authorization decisions were based on, so that later decisions read
+        their objects again."""
         self._versions.clear()
         self._decisive.clear()
 
     def add_decision(self, rules: AccessChangeSource, recheck: Recheck[C], revision: int) -> None:
-        """Record a decision, and the function that repeats it. If the rules behind any decision change, all decisions
-        are repeated."""
+        """Record an authorization decision, and the function that repeats it. If the access rules behind any of the
+        call's decisions change, all of them are repeated."""
         self.revision = _older_access_revision(self.revision, revision) if self._rechecks else revision
         self._rules = rules
         self._rechecks.append(recheck)
@@ -113,7 +116,8 @@ class AuthorizationState[C](msgspec.Struct):
         return rules.access_changes.are_rules_unchanged_since_revision(self.subjects, since)
 
     def has_outdated_decisions(self) -> bool:
-        """Return whether the rules behind any decision have changed, as far as this process knows."""
+        """Return whether the access rules behind any of the call's authorization decisions have changed, as far as this
+        process knows."""
         return self._rules is not None and not self._rules.access_changes.are_rules_unchanged_since_revision(
             self.subjects, self.revision
         )
@@ -128,9 +132,9 @@ class AuthorizationState[C](msgspec.Struct):
 
 
 def _older_access_revision(one: int, other: int) -> int:
-    """Return the older of the access revisions of two decisions.
+    """Return the older of the access revisions (versions of the access rules) of two authorization decisions.
 
-    If only one revision is 0 (feature level 1), return `_OUTDATED`, because a commit with revision 0 would not be
-    checked.
+    If only one revision is 0 (feature level 1), return `_OUTDATED`, because the metadata would not check a commit with
+    revision 0 for changed rules.
     """
     return one if one == other else min(one, other) or _OUTDATED

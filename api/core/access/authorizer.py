@@ -166,7 +166,8 @@ class Authorizer:
             try:
                 return await self._authorize_check(check, call)
             except Refused as error:
-                # The permission was granted only from stale cached rules.
+                # The request was granted this permission only by stale cached rules, and has relied on it. So make the
+                # client retry.
                 if error.code in _DENIALS and not call.authorization.confirmed:
                     raise Unavailable(
                         "AccessChanged", f"the permission {action} has just been revoked; try again"
@@ -185,11 +186,13 @@ class Authorizer:
     async def allows_on_prefix(self, action: str, bucket: str, prefix: str, call: Call, context: Context) -> bool:
         """Return whether the caller is certainly allowed to perform an action on every key under a prefix.
 
-        The rules are as recent as the call's last read, and later reads do not repeat the decision.
+        The access rules are as recent as the call's last metadata read. Later reads do not repeat the decision, even if
+        the rules have changed.
         """
         check = await self._resolve_snapshot_alias(Check(action, bucket, prefix, context, is_folder=True), call)
         caller, known = await self._read_caller_and_bucket_rules(check.bucket, call)
-        # Another account may own some of the objects.
+        # If the decision depends on each object's owner and ACL, the answer is not certain, because another account may
+        # own some of the objects.
         if known.rules.needs_object_owner_and_acl(action) and not caller.superuser:
             return False
         return (await self._evaluate_rules(caller, check, call, known)).allowed
@@ -197,8 +200,8 @@ class Authorizer:
     async def check_access_to_listed_versions(
         self, bucket: str, listed: Sequence[tuple[Check, Version]], call: Call
     ) -> list[bool]:
-        """Return whether each check on a listed version of one bucket is allowed, using the tags and ACLs from the
-        call's last read."""
+        """Return whether each authorization check on a listed object version of one bucket is allowed, using the tags
+        and ACLs from the call's last metadata read."""
         name = await self._aliases.bucket_of_alias(bucket, call)
         caller, known = await self._read_caller_and_bucket_rules(name, call)
         aside, verdicts = replace(call, authorization=AuthorizationState()), []
@@ -333,18 +336,19 @@ class Authorizer:
         return self._meta.access_revision
 
     def are_bucket_rules_unchanged(self, bucket: str, since: int) -> bool:
-        """Return whether the rules of a bucket have certainly not changed between the access revision `since` and the
-        newest known revision."""
+        """Return whether the access rules of a bucket have certainly not changed between `since` and the newest known
+        access revision (the version number of the cluster's access rules)."""
         return self._meta.access_changes.are_rules_unchanged_since_revision((bucket_subject(bucket),), since)
 
     async def check_bucket_rules(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> Rules:
-        """Validate the rules of a bucket with `accept`, which refuses by raising an error, and return the rules.
+        """Validate the access rules of a bucket with `accept`, which refuses by raising an error, and return the rules.
 
-        `accept` is called again if the rules change before the call's next read or commit. Raises Refused
+        `accept` is called again if the rules change before the call's next metadata read or commit. Raises Refused
         (NoSuchBucket), Unavailable.
         """
         if bucket.endswith(ALIAS_SUFFIX):
-            # Check that the snapshot alias still exists, which the cache cannot show.
+            # Read the snapshot alias from the metadata to check that it still exists, because the cache may still list
+            # a removed alias.
             await call.read(self._meta, GetBucket(bucket))
             bucket = await self._aliases.bucket_of_alias(bucket, call)
 
@@ -375,8 +379,8 @@ class Authorizer:
         return known
 
     async def _authorize_check(self, check: Check, call: Call) -> int:
-        """Authorize one check, and return the access revision of the rules that allowed it. Raises Refused if the check
-        is denied."""
+        """Decide one authorization question, and return the access revision (version of the access rules) at which it
+        was allowed. Raises Refused if it is denied."""
         if check.bucket.endswith(ALIAS_SUFFIX):
             check = await self._resolve_snapshot_alias(check, call)
         fresh, arn = False, check.arn
@@ -408,13 +412,14 @@ class Authorizer:
             fresh = True
 
     async def _resolve_snapshot_alias(self, check: Check, call: Call) -> Check:
-        """Return the check with a snapshot alias replaced by its bucket. Raises Refused (NoSuchBucket), Unavailable."""
+        """Return the authorization check with a snapshot alias (a bucket name that addresses a snapshot) replaced by
+        the name of the snapshot's bucket. Raises Refused (NoSuchBucket), Unavailable."""
         name = await self._aliases.bucket_of_alias(check.bucket, call)
         return check if name == check.bucket else replace(check, bucket=name, alias=check.bucket)
 
     async def _missing_object_error(self, check: Check, call: Call) -> Refused | None:
-        """Return NoSuchKey or NoSuchVersion for a read that no rule allows, if the object is missing and the caller may
-        list its key. Otherwise return None."""
+        """Return NoSuchKey or NoSuchVersion for a read that no policy or ACL allows, if the object is missing and the
+        caller may list its key. Otherwise return None."""
         if check.action not in OBJECT_READ_ACTIONS:
             return None
         action = "s3:ListBucket" if check.version is None else "s3:ListBucketVersions"
@@ -530,10 +535,10 @@ class Authorizer:
         *,
         needs_tags: bool,
     ) -> Decision:
-        """Decide a request for an object in a snapshot alias.
+        """Decide a request for an object in a snapshot alias (a bucket name that addresses a snapshot).
 
-        Nobody can revoke the ACL of a preserved version, so only its grants to the bucket's owner count. A Deny also
-        applies if it matches the latest tags of that version.
+        Nobody can change the ACL of a version that a snapshot preserves, so only its grants to the bucket's owner
+        count. A Deny applies if it matches either the version's tags in the snapshot or its latest tags.
         """
         name = ObjectName(check.alias, check.key, check.version)
         version = call.authorization.last_read_version(name) or await self._read_version(name, call)
@@ -621,8 +626,8 @@ class Authorizer:
         return known
 
     async def _read_bucket(self, name: str, call: Call) -> _CachedBucket:
-        """Read a bucket and its access rules. At feature level 1 there are no rules, and the members may not support
-        the query for them."""
+        """Read a bucket and its access rules. At the cluster's feature level 1, buckets have no access rules, and the
+        metadata members may not support the query for them."""
         if not self._may_exist(name):
             raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")
         if not self._meta.access_revision:
@@ -633,8 +638,8 @@ class Authorizer:
         return _CachedBucket(found.bucket, bucket_rules(found), found.access_revision)
 
     async def _bucket_tags(self, name: str, call: Call) -> Mapping[str, str]:
-        """Return the tags of a bucket. Changing them does not raise the access revision, so each call reads them once
-        instead of using a cache."""
+        """Return the tags of a bucket. Changing them does not raise the access revision (the version number that
+        invalidates cached rules), so each call reads them once instead of using a cache."""
         if name not in call.bucket_tags:
             call.bucket_tags[name] = decode_bucket_tags(
                 (await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value
@@ -665,16 +670,17 @@ class Authorizer:
 def _acl_of_new_object(caller: Caller, rules: Rules) -> Acl:
     """Return the grants that a writer has on the object that it creates.
 
-    In S3 an anonymous writer owns its object, and so may choose the object's ACL. Here the bucket's owner owns that
-    object, and the writer keeps only the permission to set the ACL, if the bucket's ACL lets everybody write.
+    In S3 an anonymous writer owns its object, and so may choose the object's ACL. In Trilith the bucket's owner owns
+    that object. So an anonymous writer is granted only the permission to set the object's ACL, and only if the bucket's
+    ACL lets everybody write.
     """
     is_open = any(grant.grantee == ALL_USERS and grant.permission in ("WRITE", "FULL_CONTROL") for grant in rules.acl)
     return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
 
 
 def _any_statement_may_match(statements: list[Statement], arn: str) -> bool:
-    """Return whether any statement could match this ARN. This quick test settles most of a user's decisions about all
-    buckets before their condition keys are built."""
+    """Return whether any statement could match this ARN. When a user's access to all buckets is checked, this quick
+    test settles most buckets without building their condition keys."""
     for statement in statements:  # noqa: SIM110 - a generator would cost more than the check
         if statement.may_match_resource(arn):
             return True

@@ -45,8 +45,8 @@ SKEW_S_MAX = 15 * 60
 """How long a signature is valid before and after its time, as in S3."""
 
 USED_SIGNATURES_MAX = 10_000
-"""How many used signatures a port remembers to detect replays. Reads and other requests each have this limit (3 MiB
-together)."""
+"""How many used request signatures a port remembers to detect replays. The limit applies separately to reads and to
+other requests (3 MiB of memory together)."""
 
 _UNSIGNED = ("authorization", "host", "user-agent")
 

@@ -45,8 +45,9 @@ def is_public(call: Call) -> bool:
 def record_edge_cache_tags(found: ObjectFound, key: str, call: Call) -> None:
     """Record the cache tags under which an edge may cache the response, if the response is cacheable.
 
-    Edges do not cache objects that are encrypted or about to be encrypted, because the change feed does not report that
-    change. They do not cache reads of a snapshot alias, because the feed does not report its removal either.
+    An edge relies on the change feed to invalidate its cache. So it does not cache objects that are encrypted or about
+    to be encrypted, because the feed does not report the encryption of an existing object. Nor does it cache reads of a
+    snapshot alias, because the feed does not report the alias's removal.
     """
     bucket = found.bucket
     if found.alias:

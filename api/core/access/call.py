@@ -18,8 +18,8 @@ from metaraft.protocol.originals import OriginalAttributes
 from metaraft.protocol.replication import VersionOrigin
 
 DEADLINE_EXTENSION_S_MAX = 45.0
-"""The maximum total time by which the reads and commits of one request may extend its deadline. S3 clients wait a
-minute for a response."""
+"""The maximum total time by which the metadata reads and commits of one request may extend its deadline. S3 clients
+wait a minute for a response."""
 
 _KEY_CONTEXT = "trilith 2026 idempotency key v1"
 
@@ -62,12 +62,13 @@ class Call(msgspec.Struct):
     rows: dict[str, Bucket] = {}
     """The metadata rows of the buckets that the call was authorized for, keyed by bucket name."""
     seen: set[int] = set()
-    """The ids of the authorized buckets that a read or commit has confirmed. The other ids only came from a cache."""
+    """The ids of the authorized buckets that a metadata read or commit has confirmed. The ids of the other authorized
+    buckets only came from a cache, and may be stale."""
     written: dict[str, Bucket] = {}
     """The metadata rows of the buckets that the call's writes were prepared for, keyed by bucket name."""
     owners: dict[str, str] = {}
     acl_owner: str = ""
-    """The owner of the new object if the request specifies an ACL for it. It overrides `owners`."""
+    """The owner of the new object if the request specifies an ACL for that object. This field overrides `owners`."""
     authorization: "AuthorizationState[Call]" = msgspec.field(default_factory=AuthorizationState)
     notes: RequestLogFields = msgspec.field(default_factory=RequestLogFields)
     postponed_s: float = 0.0
@@ -104,7 +105,8 @@ class Call(msgspec.Struct):
         return self.administers or self.principal.kind == "root"
 
     async def read[A](self, meta: Metadata, query: Query[A]) -> A:
-        """Run a query without confirming the call's authorization. Raises the errors of the metadata client."""
+        """Run a metadata query without confirming that the call's authorization is still valid. Raises the errors of
+        the metadata client."""
         began = trio.current_time()
         try:
             found = await meta.read(query, deadline=self.deadline, trace_id=self.trace_id)
@@ -115,16 +117,18 @@ class Call(msgspec.Struct):
         return found
 
     def extend_deadline(self, began: float) -> None:
-        """Extend the deadline by the time that a read or commit took. `began` is the time at which it was sent."""
+        """Extend the call's deadline by the time that a metadata read or commit took. `began` is the time at which that
+        read or commit was sent."""
         seconds = min(trio.current_time() - began, DEADLINE_EXTENSION_S_MAX - self.postponed_s)
         self.deadline += seconds
         self.postponed_s += seconds
 
     async def confirm_authorization(self) -> None:
-        """Confirm the call's authorization after a read, and authorize it again if the rules have changed.
+        """After a metadata read, confirm that the call's authorization is still valid, and authorize the call again if
+        the access rules have changed.
 
-        From then on, the call is tied to its current buckets. Raises Refused if the call is not allowed any more, and
-        Unavailable.
+        From then on, the call is tied to its current buckets, and cannot switch to a new bucket with the same name.
+        Raises Refused if the call is not allowed any more, and Unavailable.
         """
         if self.authorization.has_outdated_decisions():
             await self.authorization.reauthorize(self)
@@ -147,9 +151,10 @@ class Call(msgspec.Struct):
     def record_authorized_bucket(self, bucket: Bucket, client: str = "") -> None:
         """Record the id of a bucket that the call is authorized for.
 
-        The name may have belonged to a deleted bucket. Raises Refused (NoSuchBucket) if a read or commit of this call
-        has confirmed the deleted bucket. Raises Unavailable (BucketReplaced) if the call has prepared a write for the
-        deleted bucket's encryption or object lock, and the new bucket's settings differ.
+        The bucket's name may have belonged to an earlier bucket that was deleted during the call. Raises Refused
+        (NoSuchBucket) if a metadata read or commit of this call has already confirmed its authorization for the deleted
+        bucket. Raises Unavailable (BucketReplaced) if the call has prepared a write for the deleted bucket's encryption
+        or object lock, and the new bucket's settings differ.
         """
         if self.admitted or self.written:
             self._handle_recreated_bucket(bucket)
@@ -189,13 +194,13 @@ class Call(msgspec.Struct):
         return self.acl_owner or self.owners.get(bucket, self.principal.name)
 
     def idempotency_key(self, operation: str, bucket: str, key: str, content: object) -> bytes | None:
-        """Derive the idempotency key for a command. Returns None if the client sent no key; each request is then a new
-        attempt.
+        """Derive the idempotency key for a metadata command from the client's idempotency key. Returns None if the
+        client sent none; each request is then a new attempt.
 
-        The key covers the principal, the operation, the bucket, the object key and `content`, which is everything else
-        that defines the request. So a client key that is reused for a different request does not return the wrong
-        result. A commit that was unavailable is retried under the same key, so that a retry of the request finds its
-        result.
+        The result covers the principal, the operation, the bucket, the object key and `content`, which is everything
+        else that defines the request. So a client key that is reused for a different request does not return the wrong
+        result. A commit that failed with Unavailable is retried under the same idempotency key, so that a retry of the
+        request finds its result.
         """
         if self.idempotency is None:
             return None

@@ -16,8 +16,8 @@ ENCRYPTION_KEYS = frozenset({_SSE, _KEY_ID, _CUSTOMER})
 
 
 def upload_condition_keys(facts: _Facts, encryption: Encryption | None) -> _Facts:
-    """Return the condition keys of a request that continues a multipart upload, with the encryption keys taken from the
-    upload.
+    """Return the condition keys of a request that continues a multipart upload. The condition keys about encryption get
+    their values from the upload.
 
     Only the request that creates an upload specifies its encryption mode. A policy that requires a mode must still
     allow the upload's other requests.

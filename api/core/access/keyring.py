@@ -45,8 +45,9 @@ _log = get_logger("access")
 class CachedKey:
     """A cached access key, with its principal and its secret.
 
-    `revision` is the access revision at which the key was read. If it is 0, the cache entry is valid until `until`
-    instead. `expires_at` is the key's expiry in Unix seconds.
+    `revision` is the access revision (version of the access rules) at which the key was read, and is used to tell
+    whether the entry is stale. If it is 0, the entry is valid until the time `until` instead. `expires_at` is the key's
+    expiry in Unix seconds.
     """
 
     principal: Principal
@@ -220,8 +221,9 @@ class Keyring:
     async def _load_role_session(self, session: Session, deadline: float, trace_id: str) -> CachedKey:
         """Load the principal of a session with an assumed role.
 
-        The role is read first, because that read shows whether the cached parent key is current. The result has the
-        older of the two revisions.
+        The role is read first, because that read shows whether the cached copy of the access key that created the
+        session is current. The result has the older access revision (version of the access rules) of the role and that
+        key.
         """
         try:
             found = await self._meta.read(GetRoleIdentity(session.role_id), deadline=deadline, trace_id=trace_id)
@@ -334,9 +336,10 @@ class Keyring:
         return known
 
     async def _read_key(self, access_key: str, deadline: float, trace_id: str) -> tuple[AccessKey, Principal, int]:
-        """Read an access key, and return it with its principal and the access revision of the response.
+        """Read an access key, and return it with its principal and the access revision (version of the access rules) of
+        the response.
 
-        Members at feature level 1 may not support policies, so they get an older query.
+        Metadata members at feature level 1 may not support policies, so they get an older query.
         """
         if not self._meta.access_revision:
             old = await self._meta.read(GetAccessKey(access_key), deadline=deadline, trace_id=trace_id)

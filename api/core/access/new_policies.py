@@ -1,8 +1,8 @@
 """Validates a new policy, and accepts it for storage or for a session token only if all API processes can read it.
 
-Until the feature level is raised, some API processes may run an older release. They would refuse every request of a
-user, or to a bucket, whose policy they cannot compile. So below the required level, a MinIO policy is stored as its
-translation to IAM.
+Until the feature level is raised, some API processes may run an older release. If they cannot compile the policy of a
+user or a bucket, they refuse every request of that user or to that bucket. So below the required feature level, a MinIO
+policy is stored as its translation to IAM.
 """
 
 from api.core.access.policies.condition_keys import MINIO_ACTION_KEY
@@ -24,7 +24,8 @@ async def parse_new_policy(meta: AccessMetadata, document: bytes | str, kind: Ki
             if any(
                 MINIO_ACTION_KEY in one.keys and not one.allows and len(one.actions) == 1 for one in policy.statements
             ):
-                raise  # older releases would ignore a Deny that covers only some requests of an action
+                # Reject the policy: older releases would ignore a Deny that covers only some requests of an action.
+                raise
             return await parse_new_policy(meta, policy.translation, kind, bucket)
         return policy
     try:

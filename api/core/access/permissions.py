@@ -64,7 +64,8 @@ class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Permissions(msgspec.Struct, frozen=True):
-    """The simple permissions that one policy grants. No two of its grants have the same set of permissions."""
+    """The simple permissions that one policy grants. Each grant gives a set of permissions on some buckets or prefixes,
+    and no two grants have the same set."""
 
     grants: tuple[Grant, ...]
 

@@ -20,8 +20,8 @@ def headers_need_read_permission(action: str, headers: Mapping[str, str]) -> boo
 
 
 def condition_needs_read_permission(action: str, condition: Condition) -> bool:
-    """Return whether an action with this condition also needs `s3:GetObject`. As in S3, a write needs it even for
-    `If-Match: *`."""
+    """Return whether an action with this precondition (such as `If-Match`) also needs `s3:GetObject`. As in S3, a write
+    needs that permission even for `If-Match: *`."""
     if action == "s3:PutObject":
         return condition.if_match is not None or condition.if_none_match not in _NO_ETAG
     return action in DELETE_ACTIONS and (condition.if_match not in _NO_ETAG or condition.if_none_match not in _NO_ETAG)

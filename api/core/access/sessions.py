@@ -21,8 +21,8 @@ _PREFIX = "ASIA"
 """The prefix of temporary access keys, the same as in AWS."""
 
 _CONTEXT = "session "
-"""The prefix of the access key in a token's associated data. No access key contains a space, so a stored secret can
-never be used as a token."""
+"""The prefix of the access key in the associated data with which a session token is encrypted. No access key contains a
+space, so the encrypted secret of an access key can never be used as a session token."""
 
 
 class Session(msgspec.Struct, frozen=True, array_like=True):

@@ -37,9 +37,10 @@ SMALL_BYTES = 256 * KIB
 """The size of a small buffer. It is enough for a slow client, or for an object of a few blocks (not measured)."""
 
 PIECE_BYTES = MIB
-"""The size of a piece buffer for downloads, which is also the amount that a chunk daemon sends in one message.
+"""The size of the buffer for one piece of a download, which is also the amount that a chunk daemon sends in one
+message.
 
-Transferring a byte through a piece buffer costs a quarter as much as through a small buffer (measured).
+Transferring a byte through a buffer of this size costs a quarter as much as through a small buffer (measured).
 """
 
 HOLD_S_MAX = 2.0
@@ -144,7 +145,7 @@ class _BufferKind:
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
-        self.unused = 0  # the number of mappings at the start of `spare` that were unused since the last trim
+        self.unused = 0  # the number of mappings at the start of `spare` unused since idle buffers were last unmapped
         self.held: dict[str, int] = {}  # lent bytes, keyed by caller
         self.waiting = waiting
 
@@ -343,7 +344,7 @@ class BufferPool:
 
     def _may_lend_buffer_to(self, kind: _BufferKind, caller: str) -> bool:
         """Return whether a caller may get a buffer without queueing: there is enough free memory, and the caller holds
-        less than every waiting caller."""
+        fewer buffer bytes than every waiting caller."""
         if kind.waiting.length and self._held.get(caller, 0) >= self._held.get(kind.waiting.next_item_to_serve()[0], 0):
             return False
         return self._has_free_memory(kind, caller)
@@ -391,7 +392,8 @@ class BufferPool:
 
     def _grant_buffers_to_waiters(self) -> None:
         queues = [queue for queue in self._queues if queue.length]
-        # If the same caller is first in several queues, serve the queue that was served least recently.
+        # If the same caller is first in the wait queues of several buffer kinds, serve the queue that received a buffer
+        # least recently.
         for queue in sorted(queues, key=lambda one: (self._held.get(one.next_item_to_serve()[0], 0), one.served_at)):
             while queue.length:
                 caller, loan = queue.next_item_to_serve()

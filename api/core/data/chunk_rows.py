@@ -27,7 +27,8 @@ async def read_chunk_rows(meta: MetaCalls, scheme: Scheme, chunk_ids: Sequence[b
 
 
 async def find_chunks_by_id(meta: MetaCalls, ids: Sequence[bytes]) -> list[ListedChunk]:
-    """Return the referenced chunks, in any scheme, whose id or one of whose fragment ids is in `ids`."""
+    """Return the chunks that objects still reference, in any storage scheme, whose own id or one of whose fragment ids
+    is in `ids`."""
     found: dict[ChunkKey, ListedChunk] = {}
     while ids:
         if (page := await meta.read_or_default(FindChunks(tuple(ids)), None)) is None:

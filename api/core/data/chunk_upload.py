@@ -42,12 +42,12 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 SPARE_DISKS = 10
-"""The number of extra candidate disks for a chunk. The candidates are twice as many disks as the chunk has files, plus
-this number."""
+"""The number of extra candidate disks for a chunk. The number of candidates is twice the number of the chunk's replicas
+or fragments, plus this number."""
 
 STRAGGLER_S = 0.5
-"""How long the remaining replicas or fragments of a durable chunk may take while memory is scarce. Each cancelled
-transfer causes a repair."""
+"""How long the remaining replica or fragment transfers of a chunk that is already durable may run while memory is
+scarce. After that they are cancelled, and each cancelled transfer causes a repair."""
 
 _log = get_logger("writer")
 
@@ -107,9 +107,9 @@ class DiskPut(NamedTuple):
 class ChunkUpload(abc.ABC):
     """The upload of one chunk to its disks. `info` provides the metadata revision and the list of disks.
 
-    `files` contains the id and the size of each distinct file. `acks` maps each acknowledged put to the metadata
-    revision (`seen`) that was sent with it. The transfers run in the nursery that all uploads share, and hold the
-    chunk's buffer.
+    `files` contains the id and the size of each distinct file to store (the replica, or each fragment). `acks` maps
+    each put that a disk has acknowledged to the metadata revision (`seen`) that was sent with it. The transfers run in
+    the nursery that all uploads share, and hold the chunk's buffer.
     """
 
     def __init__(
@@ -194,8 +194,8 @@ class ChunkUpload(abc.ABC):
     def abandon(self, *, is_refused: bool) -> None:
         """Cancel the transfers because the upload has failed.
 
-        Unless the upload was refused, its commit may still have taken effect. In that case, the chunk is reported for
-        repair if the commit lacked some of its files.
+        Unless the upload was refused, its metadata commit may still have taken effect. In that case, the chunk is
+        reported for repair if the commit lacked some of its replicas or fragments.
         """
         self.cancel_transfers()
         if not is_refused and self._in_commit and not self._is_fully_stored(self._in_commit):
@@ -224,7 +224,7 @@ class ChunkUpload(abc.ABC):
     @abc.abstractmethod
     def _explain_too_few_disks(self, chosen: list[DiskPut]) -> tuple[str, list[bytes]]:
         """Return the reason why the chunk cannot become durable, and the disks that have stored or could store one of
-        its files."""
+        its replicas or fragments."""
 
     @abc.abstractmethod
     def _file_for_put(self, chunk: HashedChunk, put: DiskPut) -> ChunkToPut:
@@ -236,7 +236,7 @@ class ChunkUpload(abc.ABC):
 
     @abc.abstractmethod
     def _to_stored_chunk(self) -> StoredChunk:
-        """Return the chunk and its acknowledgements in the form that a commit needs."""
+        """Return the chunk and its disks' acknowledgements in the form that a metadata commit needs."""
 
     # ---- transfers of replicas and fragments to disks
 
@@ -283,7 +283,8 @@ class ChunkUpload(abc.ABC):
         self._maybe_release_buffer()
 
     def _should_wait_for_both_zones(self, both_zones: Zones) -> bool:
-        """Return whether to wait for the running puts, because the chunk needs them to survive the loss of either zone.
+        """Return whether to wait for the running puts, because without them the chunk would not survive the loss of
+        either zone of a two-zone cluster.
 
         Starts the timeout for that wait.
         """
@@ -326,8 +327,8 @@ class ChunkUpload(abc.ABC):
     def _start_put(self, node: ChunkClient, put: DiskPut) -> None:
         assert self._chunk is not None
         new, began = self._file_for_put(self._chunk, put), trio.current_time()
-        # Copy the context variables, so that the work of a retry on another disk counts towards the same caller's
-        # share.
+        # Copy the context variables, so that a retry on another disk counts towards the same caller's fair share of
+        # resources.
         run = copy_context().run
         call = node.maybe_put_nowait(
             new,

@@ -1,7 +1,8 @@
 """Sends a range of an object without a background task.
 
-This is used for a small range that a single call has fetched, and for pieces from this host's page cache. A `Download`
-takes over if the pieces run out early, the client stalls, or other downloads are waiting for memory.
+This is used for a small range that a single call to a chunk daemon has fetched, and for pieces of the range that are in
+this host's page cache. A `Download` takes over if those pieces end before the range does, the client stalls, or other
+downloads are waiting for memory.
 """
 
 from collections.abc import Callable, Iterator

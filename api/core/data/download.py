@@ -36,13 +36,13 @@ _NON_RETRYABLE_CODES = frozenset({"ObjectGone", "ShuttingDown"})
 """The error codes that a download does not retry."""
 
 _REOPENINGS_MAX = 3
-"""How many times in a row a download may reopen its object version without receiving any data."""
+"""How many times in a row a download may look up its object version's chunks again without receiving any data."""
 
 type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
 
 type Reopen = Callable[[int], Awaitable[tuple[SegmentPages, Fetch]]]
-"""A function that reopens an object version at an offset, with its current chunks. It raises Unavailable (ObjectGone)
-if the version was deleted."""
+"""A function that looks up an object version again, and returns its current chunks from an offset on. It raises
+Unavailable (ObjectGone) if the version was deleted."""
 
 
 class Download:
@@ -97,7 +97,7 @@ class Download:
 
     async def _start_background_fetch(self) -> None:
         if self._stream is not None:
-            # The previous fetch may use the segment pages (`_pages`) until it has finished.
+            # The previous fetch task may use the looked-up chunk segments (`_pages`) until it has finished.
             await self._stream.ended.wait()
         self._pages.rewind_to_offset(self._offset)
         left = self._stop - self._offset
@@ -194,8 +194,8 @@ class Download:
     async def _acquire_buffers(self, length: int) -> list[Buffer]:
         """Acquire one or two buffers for downloading `length` bytes. The buffers are large if memory is plentiful.
 
-        A slow client gets a small buffer, because it reads little at a time and the unsent rest must be fetched again.
-        Raises Unavailable (SlowDown) if no memory becomes free in time.
+        A slow client gets a small buffer, because it reads little at a time, and any unsent bytes must be fetched again
+        when the buffer is released. Raises Unavailable (SlowDown) if no memory becomes free in time.
         """
         if self._slow or length <= _DIRECT_BYTES:
             return [await self._pool.acquire(SMALL_BYTES)]
@@ -224,8 +224,8 @@ class _BufferSink:
 
 
 class _StreamSink:
-    """A `Sink` for a long range. A background task fetches the pieces, and the request's task consumes them at the
-    client's speed."""
+    """A `Sink` for downloading a long byte range. A background task fetches the range piece by piece, and the request's
+    task consumes the pieces at the client's speed."""
 
     def __init__(self, nursery: trio.Nursery, fetch: Fetch, buffers: list[Buffer]) -> None:
         self.pipe = Pipe()

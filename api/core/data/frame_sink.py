@@ -46,7 +46,8 @@ class DecompressingSink:
         while self._error is None and (self._piece is not None or self._frames.has_content_to_read):
             try:
                 self._piece = self._piece or await self._frames.read(self._piece_bytes)
-            # Raised later by `finish`; raising it here would make the caller mark a valid replica as corrupt.
+            # Store the error, for `finish` to raise later. Raising it here would make the caller mark a valid replica
+            # as corrupt.
             except Corrupt as error:
                 self._error = error
                 break

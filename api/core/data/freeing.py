@@ -14,16 +14,17 @@ from cluster.log import get_logger
 from metaraft.protocol.messages import MemberStatus
 
 _STATUS_CACHE_S = 1.0
-"""How long the members' statuses are reused before they are fetched again."""
+"""How long the metadata members' statuses are cached before they are fetched again."""
 
 _log = get_logger("steward")
 
 
 def is_replica_deletion_safe(members: Sequence[MemberStatus]) -> bool:
-    """Return whether replicas may be deleted, because no drive can hold a newer state of the metadata.
+    """Return whether replicas may be deleted, which is the case if no drive can hold a newer state of the metadata than
+    the state in use. A newer state could still reference the replicas.
 
-    A state is only lost if a majority of the members was rolled back. So a majority must have confirmed that it was not
-    rolled back.
+    The cluster can only have lost a committed state if a majority of the metadata members was rolled back. So a
+    majority must have confirmed that it was not rolled back.
     """
     voters = [one for one in members if not one.is_learner]
     mirrors = [one.mirror for one in voters if one.role != "unreachable"]
@@ -32,10 +33,10 @@ def is_replica_deletion_safe(members: Sequence[MemberStatus]) -> bool:
 
 
 class ReplicaDeletionGuard:
-    """Deletes replicas, unless a drive may hold a newer state of the metadata.
+    """Deletes replicas, unless a drive may hold a newer state of the metadata, which could still reference them.
 
-    `members` fetches the members' statuses, and is only called when there is something to delete. It is None in a
-    simulation.
+    `members` fetches the statuses of the metadata members, and is only called when there is something to delete. It is
+    None in a simulation.
     """
 
     def __init__(self) -> None:
@@ -53,7 +54,7 @@ class ReplicaDeletionGuard:
                     if was_allowed and not self._is_allowed:
                         _log.warning("nothing_freed", reason="a drive may have a newer state of the metadata")
                     now = trio.current_time()
-                    # If fetching the members' statuses was slow, reuse them for longer, because an unresponsive member
-                    # costs a full timeout.
+                    # If fetching the metadata members' statuses was slow, cache the statuses for longer, because each
+                    # fetch waits a full timeout for an unresponsive member.
                     self._valid_until = now + max(_STATUS_CACHE_S, 4 * (now - began))
         return await node.delete(ids, horizon, deadline=deadline) if self._is_allowed else [False] * len(ids)

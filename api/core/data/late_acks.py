@@ -87,7 +87,7 @@ class UnderReplicationReporter:
             await trio.sleep(self._timings.late_acks_s)
 
     async def wait_for_transfers(self) -> None:
-        """Wait until no committed upload has files in flight."""
+        """Wait until no committed upload is still transferring replicas or fragments to disks."""
         if self._in_flight:
             await self._all_sent.park()
 
@@ -116,8 +116,8 @@ class UnderReplicationReporter:
             await flag_disks_under_replicated(self._config, wait_s)
 
     async def _send_report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
-        """Send a report to daemons in two zones, and return whether any daemon accepted it. Daemons that are reliably
-        up are tried first."""
+        """Send a report of under-replicated chunks to daemons in two zones, and return whether any daemon accepted it.
+        Daemons that are reliably up are tried first."""
         states = {state.name: state for state in self._nodes.status()}
         zones = set[str]()
         for node in sorted(self._nodes.responding_daemons(), key=lambda node: states[node.name].liveness != "up"):
@@ -191,8 +191,8 @@ class LateAckReporter:
                 self._on_dropped(chunk.chunk_id)
 
     def _take_next_ack_batch(self) -> AddHolders:
-        """Remove the next batch of chunks with the same scheme from the queue, and return the command that records
-        their replicas."""
+        """Remove the next batch of chunks with the same storage scheme from the queue of late acknowledgements, and
+        return the metadata command that records their replicas."""
         scheme = self._queue[0][0]
         chunks: list[StoredChunk] = []
         while self._queue and self._queue[0][0] == scheme and len(chunks) < _BATCH_MAX:

@@ -200,8 +200,8 @@ def usable_bytes(
     )
     if len(free_by_domain) < copies:
         return None
-    # Each of the largest zones stores only one replica, so the other zones need enough free space for the remaining
-    # replicas.
+    # A zone stores at most one replica of a chunk, however large it is. So the smaller zones need enough free space for
+    # the remaining replicas.
     return min(
         free_bytes_of(taking) // copies,
         *(sum(free_by_domain[largest:]) // (copies - largest) for largest in range(copies)),
@@ -227,7 +227,8 @@ def usable_erasure_coded_bytes(
     ]
 
     def exceeds_free_space(share: int) -> bool:
-        """Return whether the stripes would not fit if one fragment of every stripe added up to `share` bytes."""
+        """Return whether erasure-coded data would exceed the free space, if the fragments with each index added up to
+        `share` bytes over all stripes."""
         taken = (
             min(scheme.m * share, zone_free_bytes, sum(min(share, one) for one in each))
             for zone_free_bytes, each in free_by_zone

@@ -74,8 +74,8 @@ class ChunkLocator:
         return found or await self.locate_chunk_in_any_scheme(segment)
 
     def cached_stripes_from_segment(self, page: SegmentPage, number: int) -> Iterator[tuple[Segment, ListedStripe]]:
-        """Yield the stored segments of a page with their stripes, starting at `number`. Stops at the first segment
-        without a cached stripe."""
+        """Yield the chunk segments of a page, as ranges of stored bytes, each with its stripe. Starts at segment
+        `number`, and stops at the first segment without a cached stripe."""
         for segment in map(Segment.stored_byte_range, page.segments[number : number + _STRIPES_MAX]):
             if not isinstance(segment.scheme, ErasureCoded):
                 return
@@ -97,7 +97,7 @@ class ChunkLocator:
 
     async def find_all_disks_with_replica(self, context: ReadContext, segment: Segment) -> tuple[bytes, ...]:
         """Return all disks that have a replica of a chunk: the disks that the metadata currently lists, followed by any
-        unlisted disks."""
+        disks that have a replica although the metadata does not list them."""
         holders = await self._query_replica_disks(segment.scheme, (segment.chunk_id,))
         if not holders:
             raise object_gone_error()
@@ -143,8 +143,8 @@ async def find_replicas(
 async def _add_unlisted_disks(
     context: ReadContext, files: list[tuple[bytes, tuple[bytes, ...]]]
 ) -> list[tuple[bytes, ...]]:
-    """Given the id and the listed disks of each file, return these disks followed by any other disks that have the
-    file."""
+    """Given the id of each chunk or fragment file and the disks that the metadata lists for it, return these disks
+    followed by any other disks that have the file."""
     wanted = {
         node: [one for one, holders in files if node.disk_id not in holders]
         for node in context.nodes.responding_daemons()
@@ -157,7 +157,7 @@ async def _add_unlisted_disks(
 
 
 def _upcoming_chunk_ids(page: SegmentPage, number: int, limit: int) -> tuple[bytes, ...]:
-    """Return the distinct chunk ids of up to `limit` segments from `number` on that have the same scheme as the first
-    segment."""
+    """Return the distinct chunk ids of up to `limit` segments of a page, starting at segment `number`. Only segments
+    with the same storage scheme as that first segment are included."""
     following = page.segments[number : number + limit]
     return tuple(dict.fromkeys(one.chunk_id for one in following if one.scheme == following[0].scheme))

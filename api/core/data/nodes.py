@@ -142,7 +142,7 @@ class Nodes:
         # Ids of under-replicated chunks that no daemon has been notified of yet.
         self.queued_reports: dict[bytes, None] = {}
         self.dropped_reports = 0  # the number of lost under-replication reports that no daemon has been notified of yet
-        self.is_extra = False  # an extra process reports its workers to the main API process, not to the daemons
+        self.is_extra = False  # an additional API process reports its workers to the main one, not to the daemons
         # Tasks that wait here are woken whenever a daemon's status shows that somebody is running `trilith trace`.
         self.traced = trio.lowlevel.ParkingLot()
         self.polls = PollSchedule(config.timings.reconnect_s, self._try_skip_poll)
@@ -266,8 +266,8 @@ class Nodes:
         return {f"host {host}" for host in unknown}.union(*(report.apis for report in reports.values()))
 
     def write_targets(self, space: SpaceInfo) -> WriteTargets:
-        """Return the zones and the chunk placement for the disks in `space`. The result is cached until the disks
-        change."""
+        """Return the zones and the chunk placement for the registered disks that `space` lists. The result is cached
+        until the disks change."""
         if space.disks != self._targets.disks:
             self._targets = WriteTargets(space.disks)
         return self._targets
@@ -291,7 +291,7 @@ class Nodes:
     def candidate_daemons_for_write(
         self, chunk_id: bytes, space: SpaceInfo, pool: int = 0, count: int | None = None, per_drive: int = 1
     ) -> list[ChunkClient]:
-        """Return the daemons that can store a chunk in a pool, best first.
+        """Return the daemons that can store a chunk in a pool of disks, best first.
 
         Their disks are registered, active and up. Slow and failing disks come last. If the best `count` disks are all
         healthy, only those are returned.
@@ -439,7 +439,7 @@ class Nodes:
         nursery.start_soon(self._maintain_connection, node, scope)
 
     def _drop_daemon(self, node: ChunkClient) -> None:
-        """Disconnect from a node and forget it. Reads from it that are in progress continue."""
+        """Disconnect from a chunk daemon and forget it. Reads from it that are in progress continue."""
         self._connection_scopes.pop(node.name).cancel()
         for known in (self._nodes, self._latencies, self._status, self._status_connection, self._backoff_until):
             known.pop(node.disk_id, None)
@@ -468,7 +468,8 @@ class Nodes:
     async def _poll_until_disk_replaced(self, node: ChunkClient, first: bytes) -> bytes:
         """Poll the daemon until it reports a new registered disk, and return that disk's id."""
         logged, boot = "", b""  # `boot` is the daemon's boot id at the last check of its disk
-        # Wait for the connection, so that the disk id that the daemon reports overrides the configured id.
+        # Wait briefly until the daemon is connected, so that the disk id that the daemon reports is used instead of the
+        # id in the configuration.
         with trio.move_on_after(2 * self._timings.reconnect_s):
             await node.wait_connected()
         while True:
@@ -499,9 +500,10 @@ class Nodes:
             await self.polls.wait_until_poll_due(node, began)
 
     def _try_skip_poll(self, node: ChunkClient) -> bool:
-        """Decide whether to skip a daemon's poll. A skipped poll is recorded as answered.
+        """Decide whether to skip a poll of a chunk daemon. A skipped poll is recorded as if the daemon had answered it.
 
-        A poll is skipped only if this process is idle or has many daemons, and nothing indicates a change.
+        A poll is skipped only if this process is idle or has many daemons to poll, and nothing indicates that the
+        daemon's state has changed.
         """
         if len(self._nodes) <= (1 if is_idle() else POLLS_MAX):
             return False

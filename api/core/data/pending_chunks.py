@@ -117,13 +117,15 @@ class PendingChunks:
         return upload
 
     def cancel_leftover_transfers(self, kept: int) -> None:
-        """Cancel the remaining transfers of this upload's durable chunks, except for the newest `kept` such chunks."""
+        """Cancel the unfinished replica and fragment transfers of this upload's chunks that are already durable. The
+        newest `kept` of these chunks keep their transfers."""
         stragglers = [chunk for chunk in self._chunks.values() if chunk.has_leftover_transfers]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
             straggler.cancel_transfers()
 
     def prepare_commit(self) -> tuple[StoredChunk, ...]:
-        """Return all chunks with their acknowledgements so far, for inclusion in a commit."""
+        """Return all chunks with the acknowledgements that their disks have sent so far, for inclusion in a metadata
+        commit."""
         return tuple(chunk.prepare_commit() for chunk in self._chunks.values())
 
     def mark_committed(self) -> None:
@@ -161,11 +163,11 @@ class PendingChunks:
                 _log.info("renew_failed", code=error.code, reason=error.message, trace_id=self._trace_id)
 
     async def renew_chunks_after_refused_commit(self) -> None:
-        """Renew every chunk with the current metadata revision, and discard the acknowledgements that could not be
-        renewed.
+        """Renew every chunk's protection from garbage collection with the current metadata revision, and discard the
+        acknowledgements of the replicas and fragments that could not be renewed.
 
-        Raises Unavailable (PutAgain) if the remaining files of a chunk are not durable. The chunk cannot be sent again,
-        because this process has released its bytes.
+        Raises Unavailable (PutAgain) if the remaining replicas or fragments are too few to make a chunk durable. The
+        chunk cannot be sent again, because this process has released its bytes.
         """
         info, renewed = await self._renew_gc_protection()
         zones = self._shared.nodes.write_targets(info).zones

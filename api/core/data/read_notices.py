@@ -38,7 +38,7 @@ class VerifyAfterReadNotifier:
         self._has_notices = trio.Event()
 
     def should_verify_replicas(self, version: Version) -> bool:
-        """Return whether a version is old enough for its reads to trigger a verification.
+        """Return whether an object version is old enough that reading it makes the chunk daemons verify its replicas.
 
         Also returns True if the version's timestamp is far ahead of this host's clock.
         """

@@ -35,7 +35,7 @@ Otherwise every check would fail for an object with very many chunks.
 """
 
 _BEGIN_SHARE = 0.2
-"""The fraction of the readability check's time limit after which the check starts on no more objects."""
+"""The fraction of the readability check's time limit after which no additional objects are checked."""
 
 type _FileOnDisk = tuple[bytes, bytes]
 """A replica or fragment on a disk: the disk's id and the file's id."""
@@ -53,8 +53,8 @@ class ReadabilityChecker:
         self._inline_bytes = inline_bytes
 
     def may_have_chunks(self, size: int, etag: str) -> bool:
-        """Return whether an object with this size and ETag may have chunks. A multipart object has chunks at any
-        size."""
+        """Return whether an object with this size and ETag may be stored in chunks rather than inline in the metadata.
+        A multipart object has chunks at any size."""
         return size > min(self._inline_bytes, LARGE_DATABASE_INLINE_BYTES) or "-" in etag
 
     def has_chunks(self, version: Version) -> bool:

@@ -170,7 +170,8 @@ class Reader:
             return None
         chunk_id, offset, length, _, chunk_bytes, _ = page.segments[0]
         start, stop = page.start, page.stop
-        # Smaller chunks are stored together in pack files, which only the chunk daemon reads.
+        # Smaller chunks cannot be read directly: they are stored together in pack files, which only the chunk daemon
+        # reads.
         may_be_cached = node.cached_files is not None and chunk_bytes > CALL_BYTES_MAX
         is_small = length == stop - start <= SMALL_BYTES
         if not (may_be_cached or is_small):
@@ -239,17 +240,17 @@ class Reader:
             loan.release()
 
     def _directly_readable_files(self, holders: tuple[bytes, ...]) -> CachedFiles | None:
-        """Return direct access to the files of the first of these disks that this process can read without its daemon,
-        or None."""
+        """Find the first of these disks whose files this process can read without going through the chunk daemon.
+        Return the reader for that disk's files, or None if there is no such disk."""
         return next(filter(None, (node.cached_files for node in self._nodes.candidate_daemons_for_read(holders))), None)
 
     def _read_cached_fragments(
         self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, should_verify: bool
     ) -> Iterator[memoryview]:
-        """Yield the content of a page from the data fragments in this host's page cache. `stripes` belong to the page's
-        first segments.
+        """Yield the content of a page of chunk segments from the data fragments in this host's page cache. `stripes`
+        are the stripes of the first segments.
 
-        Stops when a piece is not cached, or the locations must be looked up again.
+        Stops when a piece is not cached, or the chunks' locations must be looked up again.
         """
         for segment, stripe in zip(page.segments, stripes, strict=False):
             if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
@@ -288,9 +289,9 @@ class Reader:
     def _read_cached_replicas(
         self, pages: SegmentPages, page: SegmentPage, space: int, buffer: Buffer
     ) -> Iterator[memoryview]:
-        """Yield the content of a page from the replicas in this host's page cache.
+        """Yield the content of a page of chunk segments from the replicas in this host's page cache.
 
-        Stops when a piece is not cached, or the locations must be looked up again.
+        Stops when a piece is not cached, or the chunks' locations must be looked up again.
         """
         at, should_verify, is_encrypted = (
             page.start,
@@ -354,7 +355,7 @@ class Reader:
     async def _fetch_chunks_into_sink(
         self, pages: SegmentPages, locations: ChunkLocator, context: ReadContext, sink: Sink, buffers: list[Buffer]
     ) -> None:
-        """Pass all bytes of the pages to the sink, using one buffer, or alternating between two.
+        """Pass the bytes of all chunk segments in the pages to the sink, using one buffer, or alternating between two.
 
         Raises Corrupt or Unavailable if a chunk cannot be read.
         """
@@ -369,8 +370,8 @@ class Reader:
         async def next_buffer() -> memoryview:
             if len(buffers) == 1:
                 await sink.ready()
-            # With two buffers, the older buffer is already free, because the sink has requested pieces of the newer
-            # buffer.
+            # If the read alternates between two buffers, the older buffer is already free, because the sink has
+            # finished with its pieces and requested pieces of the newer buffer.
             return next(turns).view
 
         async def create_reader(location: Location, segment: Segment) -> ReplicaReader | StripeReader:

@@ -224,8 +224,8 @@ class BodyReceiver:
         return ReceivedBody(self._size, self._digester.digests(), inline, chunks, self._compressed)
 
     async def _prepare_to_store_chunks(self) -> None:
-        """Prepare to store the body in chunks: check that enough disks are available, and schedule the renewal of the
-        chunks.
+        """Prepare to store the body in chunks: check that enough disks are available, and schedule the periodic renewal
+        that protects the uncommitted chunks from garbage collection.
 
         Raises Unavailable (NoSpace, TooFewDisks) if too few disks can accept a chunk.
         """
@@ -313,10 +313,10 @@ class BodyReceiver:
         return large
 
     def _chunk_length(self) -> int:
-        """Return the length at which to cut the current chunk.
+        """Return the length at which to end the current chunk.
 
-        While memory is scarce, the chunk is shortened so that the client can fill it in time, and so that three such
-        chunks with their parity fit in the pool.
+        While memory is scarce, the chunk is shortened so that the client can fill it before it has held the buffer for
+        too long, and so that three such chunks with their parity fit in the buffer pool.
         """
         buffers = self._shared.buffers
         if not (
@@ -344,8 +344,8 @@ class BodyReceiver:
         return partial(self._store_chunk, buffer, length, len(self._refs) - 1, self._digest_until)
 
     def _queue_bytes_for_digest(self) -> None:
-        """Queue the bytes received since the last call for `_digest_queued_bytes`. A small amount is digested
-        immediately instead."""
+        """Queue the bytes received since the last call, for `_digest_queued_bytes` to add to the body's digests. A
+        small amount is added immediately instead."""
         buffer, start, stop = self._buffer, self._submitted, self._filled
         assert buffer is not None
         self._submitted = stop
@@ -362,7 +362,7 @@ class BodyReceiver:
         self._digests_ahead = False
 
     async def _digest_queued_bytes(self, until: float) -> None:
-        """Digest the queued bytes up to the offset `until`, or wait while another task digests them."""
+        """Add the queued bytes up to the offset `until` to the body's digests, or wait while another task does so."""
         while self._digested < until and (self._to_digest or self._is_digesting):
             if self._is_digesting:
                 await self._progress.park()
@@ -376,7 +376,7 @@ class BodyReceiver:
             taken: list[tuple[Buffer, int, int]] = []
             try:
                 await acquire_limiter_token(self._shared.digesting)
-                try:  # digest all queued bytes once a thread is free, so that uploads finish one after another
+                try:  # hash all queued bytes in one go, so that concurrent uploads finish one after another
                     taken, self._to_digest = self._to_digest, []
                     await in_thread(self._digest_buffers, views := [one.view[start:stop] for one, start, stop in taken])
                     self._digested += sum(map(len, views))
@@ -400,8 +400,8 @@ class BodyReceiver:
             self._digester.update(view)
 
     async def _store_chunk(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
-        """Compress, encrypt, hash and store one chunk, and wait until it is digested and durable. The next chunk may
-        then start."""
+        """Compress, encrypt, hash and store one chunk. Wait until the chunk is durable and its bytes are included in
+        the body's digests. The next chunk may then start."""
         try:
             shrinks, frames = self._compressed, None
             if shrinks and length >= SAMPLED_BYTES_MIN:
@@ -431,8 +431,8 @@ class BodyReceiver:
         """Compress a chunk if `shrinks` is true, and encrypt it if there is a key.
 
         Returns the buffer with the bytes to store, which the caller must release, and the frames of a compressed chunk.
-        Encoding in place has to wait for the digests, which take longer than storing the chunk. So a second buffer is
-        used while memory is plentiful.
+        Overwriting the chunk in place has to wait until the body's digests have read it, which takes longer than
+        storing the chunk. So a second buffer is used while memory is plentiful.
         """
 
         def encode(content: memoryview, into: memoryview) -> Frames | None:

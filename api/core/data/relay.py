@@ -52,8 +52,8 @@ class RelayTopic:
         self._name = name
         self._age_s_max = age_s_max
         self._position = b"", 0
-        # This process's messages that it has not read back yet. They are recognized by content, because extra API
-        # processes share this sender name.
+        # The messages that this process has sent but not yet read back from the relay. They are recognized by content,
+        # because the host's additional API processes use the same sender name.
         self._sent = deque[bytes](maxlen=8)
 
     async def exchange(self, body: bytes) -> list[bytes]:

@@ -248,8 +248,8 @@ class ReplicaReader:
                             self._nodes.first_piece_s[node.disk_id] = took_s
                         linger_s = _BUSY_LINGER_S if latency.are_most_connections_in_use else LINGER_S
                         self._advance_offset(piece)
-                        # Keep the piece until the sink has accepted it. If the timeout has just expired, the next wait
-                        # is cancelled.
+                        # Keep the piece until the sink has accepted it. If the read's timeout has just expired, the
+                        # wait for the sink is cancelled, and the piece would otherwise be lost.
                         self._pending = piece
                         if self.offset == self._end or not await sink.take(piece, linger_s):
                             break

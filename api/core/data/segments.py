@@ -90,8 +90,8 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
 
 
 def part_ranges(body: AssembledBody, start: int, stop: int) -> list[PartRange]:
-    """Return the ranges of parts that make up the bytes [start, stop) of a multipart body, in order. Empty parts are
-    omitted."""
+    """Return the byte range within each part that the bytes [start, stop) of a multipart body cover, in order. Empty
+    parts are omitted."""
     found: list[PartRange] = []
     for part_index in body.part_indexes_in_range(start, stop):
         (number, size), at = body.parts[part_index], body.part_offsets[part_index]
@@ -165,7 +165,8 @@ class SegmentPages:
         self._built_until = start  # the object offset up to which pages have been built
         self._todo: list[PartRange] = []
         self._ahead: deque[SegmentPage] = deque()
-        # The last two pages returned, because a reader may still be sending one page while it reads the next.
+        # The last two pages of the chunk list that were returned. Two are kept, because a reader may still be sending
+        # the chunks of one page while it reads the next.
         self._returned: deque[SegmentPage] = deque(maxlen=2)
         match self._body:
             case Parts(parts):

@@ -1,9 +1,9 @@
 """One API process's cached view of the chunk store: the metadata revision, the revision up to which garbage may be
 collected, and the disks.
 
-The view may be slightly out of date, which is safe. A cached revision is a lower bound of the current revision, and the
-`seen` revision of an acknowledgement claims no more than that. At worst, the commit refuses the acknowledgement. The
-commit also decides which disks count.
+The view may be slightly out of date, which is safe. Each chunk is written with the cached revision (`seen`), which only
+has to be a lower bound of the current revision. If it is too old, the metadata commit refuses the disk's
+acknowledgement. The commit also decides which disks count towards durability.
 """
 
 from collections.abc import Iterator, Mapping
@@ -67,8 +67,8 @@ class SpaceView:
         self._lock = trio.Lock()
 
     async def read(self, *, since: float | None = None, deadline: float | None = None, trace_id: str = "") -> SpaceInfo:
-        """Return the `SpaceInfo` as of `since` (on trio's clock) or later. By default, it may be up to `space_age_s`
-        old.
+        """Return the metadata revision and the registered disks (`SpaceInfo`) as of `since` (on trio's clock) or later.
+        By default, the result may be up to `space_age_s` old.
 
         Raises Unavailable if the metadata does not respond before `deadline`, which defaults to the deadline of a
         request that starts now.
@@ -112,7 +112,8 @@ class SpaceView:
         return (self._info is None or self._info.paused) and (await self.read()).paused
 
     async def wait_until_cluster_resumed(self) -> None:
-        """Wait until the cluster is known not to be paused."""
+        """Wait until the cluster is known not to be paused. A cluster that was restored from a backup is paused until
+        `trilith resume`."""
         while True:
             with suppress(TrilithError):
                 if not await self.is_paused():
@@ -137,8 +138,8 @@ def is_disk_in_use(info: SpaceInfo, disk_id: bytes) -> bool:
 def disks_of_node(info: SpaceInfo, node: str, first: bytes) -> list[Disk]:
     """Return the disks in use that belong to a chunk daemon.
 
-    The result is the configured disk `first` if that disk is in use. Otherwise it is the disks that are registered
-    under the daemon's name.
+    `first` is the id of the daemon's disk in the configuration. If that disk is in use, it is the only result.
+    Otherwise the result is the disks that are registered in the metadata under the daemon's name.
     """
     used = disks_in_use(info)
     return [disk for disk in used if disk.disk_id == first] or [disk for disk in used if disk.node == node]

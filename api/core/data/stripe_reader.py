@@ -43,8 +43,8 @@ class StripeReader:
         ahead: StripePrefetcher,
         is_streaming: bool,
     ) -> None:
-        """Create the reader. `is_streaming` means that the client accepts large pieces, so a decoding window may span
-        entire fragments."""
+        """Create the reader. `is_streaming` means that the client accepts large pieces of data, so entire fragments may
+        be decoded in one step."""
         self.offset = segment.offset
         self._end = segment.offset + segment.length
         self._segment = segment
@@ -98,14 +98,14 @@ class StripeReader:
         await sink.take(piece)
 
     async def _should_read_fragment_directly(self, index: int, at: int) -> bool:
-        """Return whether to read directly from a data fragment instead of decoding.
+        """Return whether to read directly from a data fragment, instead of decoding its bytes from other fragments.
 
-        Returns False if a later fragment needs a decoding window that would contain these bytes anyway.
+        Returns False if a later data fragment must be decoded, because that decoding would read these bytes anyway.
         """
         step, last = self._shape.slice_bytes, index
         if at == 0 and self._window_bytes == step:
             is_to_end = self._end == self._shape.length
-            # The last fragment that the read needs in full.
+            # The index of the last data fragment that this read needs in full.
             last = max(index, (self._end - (1 if is_to_end else step)) // step)
         if not all(map(self._sources.is_fragment_likely_readable, range(index, last + 1))):
             return False
@@ -122,7 +122,8 @@ class StripeReader:
             self._sources.suspects[index] = "slow" in replicas.faults
 
     async def _open_decoding_window(self, at: int, stop: int) -> None:
-        self._ahead.close_all_prefetches()  # a task that holds a whole-chunk buffer must not wait for another
+        # A task must release its whole-chunk buffers before it waits for another one.
+        self._ahead.close_all_prefetches()
         start, stop = covering_block_range(at, stop - at, self._shape.slice_bytes)
         stop = min(stop, start + self._window_bytes)
         is_small = self._shape.scheme.k * (stop - start) <= PIECE_BYTES

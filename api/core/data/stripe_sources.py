@@ -40,7 +40,8 @@ class StripeFragmentReader:
 
     `suspects` maps the index of each failed fragment to whether it failed by timing out. `look_up` reads the stripe's
     metadata row again. If `distrust_row` is true, the ids of data fragments are checked against the chunk's id, which
-    costs an extra call. Encrypted parts need this check, because their seal covers only the ids of their chunks.
+    costs an extra call. Encrypted parts need this check, because their authentication data covers only the ids of their
+    chunks, and not the ids of fragments.
     """
 
     def __init__(
@@ -78,8 +79,8 @@ class StripeFragmentReader:
         return any(one is not None and one.is_cached(context.space, fragment.fragment_id, at) for one in files)
 
     async def fill_decoding_window(self, window: DecodingWindow) -> None:
-        """Read k fragments into a decoding window. If fewer than k fragments are intact to the window's end, shorten
-        the window."""
+        """Read the same byte range (a decoding window) of k fragments, from which any other fragment's bytes can be
+        decoded. If fewer than k fragments are intact to the window's end, shorten the window."""
         k, width = self.stripe.scheme.k, window.stop - window.start
         slots = {number: window.buffer.view[number * width :][:width] for number in range(k)}
         reached: dict[int, int] = {}
@@ -146,7 +147,8 @@ class StripeFragmentReader:
         return True
 
     def fragment_mismatch_error(self, text: str) -> Corrupt:
-        """Return the error for fragments that match their own ids but not the chunk's id."""
+        """Return the error for fragments whose content matches their own ids (hashes), but does not match the id of
+        their chunk."""
         return Corrupt(
             "NoGoodCopy",
             f"the fragments recorded for chunk {self.stripe.chunk_id.hex()} do not belong to that chunk: {text}",

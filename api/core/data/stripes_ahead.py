@@ -83,7 +83,8 @@ class Prefetch:
             for index, (start, stop) in self.ranges.items():
                 nursery.start_soon(self._read_fragment, index, free[: stop - start])
                 free = free[stop - start :]
-            # The stripe reader repeats a failed check of a fragment's id, and raises the error itself.
+            # If the check of a fragment's id fails here, the stripe reader repeats the check later and raises the error
+            # itself.
             with suppress(Corrupt):
                 for index in self.ranges:
                     await self.sources.check_fragment_id(index)
@@ -137,8 +138,8 @@ class StripePrefetcher:
                 self._prefetches[segment] = Prefetch(self._nursery, sources, ranges, buffer)
 
     def get_prefetch_for_segment(self, segment: Segment) -> Prefetch | None:
-        """Return the prefetch of a segment, or None. The prefetch is valid until `prefetch_upcoming_stripes`,
-        `close_all_prefetches` or `pause` is called."""
+        """Return the prefetch (the background fetch and its buffer) of a chunk segment, or None. The prefetch is valid
+        until `prefetch_upcoming_stripes`, `close_all_prefetches` or `pause` is called."""
         return self._prefetches.get(segment)
 
     def close_all_prefetches(self) -> None:
@@ -147,7 +148,8 @@ class StripePrefetcher:
             self._prefetches.popitem()[1].close()
 
     def pause(self) -> None:
-        """Close all prefetches, and start no new ones until the client has read an entire segment without pausing."""
+        """Close all prefetches, and start no new ones until the client has read an entire chunk segment without
+        pausing."""
         self._stripes_max = 0
         self.close_all_prefetches()
 

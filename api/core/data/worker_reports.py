@@ -29,11 +29,12 @@ WAIT_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ClusterWorkerStates:
-    """The worker states of all processes, by process name. Times are Unix times on this host's clock.
+    """The states of the background workers of all processes, by process name. Times are Unix times on this host's
+    clock.
 
     A process that is missing has not reported, so its state is unknown. `steward` is the process that holds the newest
-    lease, if known, and `garbage` is its garbage collection backlog. `limited` and `restarts_stalled` combine the
-    `WorkerStates` fields of all processes.
+    steward lease, if known, and `garbage` is its garbage collection backlog. `limited` and `restarts_stalled` combine
+    the `WorkerStates` fields of the same names from all processes.
     """
 
     by_process: dict[str, list[WorkerState]]
@@ -42,7 +43,7 @@ class ClusterWorkerStates:
     limited: tuple[tuple[str, str], ...] = ()
     phases: dict[str, Phase] = field(default_factory=dict)
     restarts_stalled: bool = False
-    # Maps each removed chunk daemon to a steward on its host.
+    # Maps the name of each removed chunk daemon to the name of a steward that runs on the same host.
     removed_disks: dict[str, str] = field(default_factory=dict)
     lost: LostObjects | None = None  # the lost objects that the active steward has found
     started_s: dict[str, float] = field(default_factory=dict)  # each process's start time, on its own clock

@@ -32,7 +32,8 @@ class WriteTargets:
         self._spread: dict[int, list[bytes]] = {}
 
     def placement(self, pool: int) -> Placement[Disk]:
-        """Return the placement over the disks of a pool that accept new chunks."""
+        """Return the placement that distributes new chunks over the disks of a disk pool. It includes only the disks
+        that accept new chunks."""
         if pool not in self._placements:
             self._placements[pool] = Placement(writable_disks(self.disks, pool))
         return self._placements[pool]

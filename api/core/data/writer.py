@@ -64,7 +64,8 @@ class StoredBody:
     multipart upload.
 
     `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested. If `attempt` is
-    given, the body is encrypted. `checksums` then still contain their values, even if the metadata rows hide them.
+    given, the body is encrypted. `checksums` then still contain their plain values, even if the metadata rows store
+    them encrypted.
     """
 
     def __init__(
@@ -102,7 +103,8 @@ class StoredBody:
         return Part(self.size, self._md5, self._refs, self._scheme, self._row_checksums, self._seal, self._compressed)
 
     def chunks(self) -> tuple[StoredChunk, ...]:
-        """Return the chunks with all acknowledgements so far. Call this again for each commit command that is built."""
+        """Return the chunks with all acknowledgements that their disks have sent so far. Call this again for each
+        metadata commit command that is built, because more acknowledgements may have arrived."""
         return self.pending.prepare_commit()
 
     async def renew_chunks_after_refused_commit(self) -> None:
@@ -114,8 +116,8 @@ class StoredBody:
         await self.pending.renew_chunks_after_refused_commit()
 
     def mark_committed(self) -> None:
-        """Record that the command built from the last `chunks()` has been committed. Later replicas are reported
-        separately."""
+        """Record that the metadata command built from the last `chunks()` has been committed. Replicas that are
+        acknowledged later are reported to the metadata separately."""
         self.is_committed = True
         self.pending.mark_committed()
 
@@ -171,7 +173,8 @@ class Writer:
                     await sleep_until_next_poll(_UPLOAD_CHECK_S)
                     for upload in self._uploads:
                         upload.start_gc_protection_if_due()
-                    # An upload may have held a buffer for too long by now.
+                    # Try again to free buffers for waiting transfers, because an upload may have exceeded its time
+                    # limit for holding a buffer since the last check.
                     self._free_buffers_for_waiting_transfers(self._buffers.total_waiting_tasks)
             finally:
                 self._shared = None
@@ -303,8 +306,8 @@ class Writer:
             await self._buffers.unmap_idle_buffers()
 
     def _free_buffers_for_waiting_transfers(self, waiting: int = 1) -> None:
-        """Free one buffer for each waiting transfer, by cancelling the oldest leftover writes of chunks that are
-        already durable, or by storing slowly filling chunks before they are full."""
+        """Free one buffer for each transfer that is waiting for one. First cancel the oldest unfinished replica or
+        fragment writes of chunks that are already durable. Then store slowly filling chunks before they are full."""
         for straggler in list(islice(self._stragglers, waiting)):
             del self._stragglers[straggler]
             straggler.cancel_transfers_soon()

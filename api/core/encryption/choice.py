@@ -27,7 +27,7 @@ class EncryptionChoice:
     customer_key: bytes | None = field(default=None, repr=False)
 
     def fingerprint(self) -> tuple[object, ...]:
-        """Return the values that these encryption parameters contribute to an idempotency key."""
+        """Return the values that these encryption parameters contribute to a request's idempotency key."""
         return self.mode, self.key_id, self.context, hashlib.sha256(self.customer_key or b"").digest()
 
 

@@ -108,8 +108,8 @@ class ObjectKey:
     """The encryption key of one object or multipart upload. It is random unless `secret` is given.
 
     If `hides_digests` is true, metadata rows get a keyed hash instead of the MD5, and checksums without their values.
-    The methods that decrypt a seal raise Corrupt (BadSeal) if the seal was modified, and Corrupt (WrongKey) if another
-    key made it.
+    The methods that decrypt a seal (a value with authenticated encryption) raise Corrupt (BadSeal) if the seal was
+    modified, and Corrupt (WrongKey) if another key made it.
     """
 
     __slots__ = ("_unseal_cache", "hides_digests", "secret")
@@ -120,8 +120,8 @@ class ObjectKey:
         self._unseal_cache: dict[str, tuple[bytes, bytes, bytes]] = {}
 
     def _unseal(self, purpose: str, sealed: bytes, associated: bytes) -> bytes:
-        """Decrypt and authenticate a value that was encrypted with this object key. The last result for each purpose is
-        cached, and reused if the inputs are the same."""
+        """Decrypt and authenticate a value that was encrypted with this object's encryption key. The last result for
+        each `purpose` is cached, and reused if the inputs are the same."""
         last = self._unseal_cache.get(purpose)
         if last is None or last[0] != sealed or last[1] != associated:
             last = self._unseal_cache[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
@@ -130,17 +130,17 @@ class ObjectKey:
     # ---- parts
 
     def encrypt_part_secret(self, number: int, size: int, stored_content: StoredContent, part: PartSecret) -> bytes:
-        """Encrypt a part's key and digests. The resulting seal can only be opened with the same part number, size and
-        stored content."""
+        """Encrypt a part's key and digests. The result can only be decrypted with the same part number, size and stored
+        content."""
         plain = part.key.secret + part.md5 + part.checksum_pairs
         return _NUMBER.pack(number) + seal(
             self.secret, "part key", plain, _part_associated_data(number, size, stored_content)
         )
 
     def decrypt_part_secret(self, number: int, size: int, stored_content: StoredContent, sealed: bytes) -> PartSecret:
-        """Decrypt a seal made by `encrypt_part_secret`, and return the part's key and digests.
+        """Decrypt the output of `encrypt_part_secret`, and return the part's key and digests.
 
-        `number` and `size` must come from a list of parts whose tag has been verified.
+        `number` and `size` must come from a list of parts whose authentication tag has been verified.
         """
         stored = len(stored_content) if isinstance(stored_content, bytes) else sum(ref.length for ref in stored_content)
         if not sealed.startswith(_NUMBER.pack(number)) or stored != size:
@@ -158,7 +158,7 @@ class ObjectKey:
         return derive_subkey(self.secret, "list")
 
     def verify_part_list(self, version: Version) -> None:
-        """Check that an encrypted version still has the parts that it was written with. Raises Corrupt (BadSeal)
+        """Check that an encrypted object version still has the parts that it was written with. Raises Corrupt (BadSeal)
         otherwise."""
         assert version.encryption is not None
         parts, size = _pack_part_list(version.body)
@@ -170,11 +170,12 @@ class ObjectKey:
 
     def md5_for_metadata_row(self, number: int, md5: bytes) -> bytes:
         """Return the value that a part's metadata row and ETag contain: the MD5 of the plaintext, or a keyed hash if
-        digests are hidden."""
+        the object's plaintext digests must be kept secret."""
         return self.keyed_hash("etag", _NUMBER.pack(number) + md5)[:_MD5_BYTES] if self.hides_digests else md5
 
     def checksums_for_metadata_row(self, checksums: Checksums) -> Checksums:
-        """Return the checksums to store in a metadata row. Their values are removed if digests are hidden."""
+        """Return the checksums to store in a metadata row. Their values are left out if the object's plaintext digests
+        may only be stored encrypted."""
         if not self.hides_digests:
             return checksums
         return {algorithm: Checksum(b"", checksum.type) for algorithm, checksum in checksums.items()}
@@ -184,8 +185,8 @@ class ObjectKey:
         return mac(derive_subkey(self.secret, purpose), data)
 
     def encrypt_checksums(self, checksums: Checksums, parts: PartList) -> bytes:
-        """Encrypt the checksum values that are hidden from an object's metadata row. Return empty bytes if no values
-        are hidden."""
+        """Encrypt the checksum values that must not appear in plain text in an object's metadata row. Return empty
+        bytes if there are no such values."""
         if not (self.hides_digests and checksums):
             return b""
         return seal(
@@ -196,7 +197,8 @@ class ObjectKey:
         )
 
     def decrypt_checksums(self, version: Version) -> Checksums:
-        """Return the checksums of an encrypted version, with any hidden values decrypted."""
+        """Return the checksums of an encrypted object version, after decrypting any values that are stored
+        encrypted."""
         assert version.encryption is not None
         if not has_hidden_checksums(version.checksums):
             return version.checksums
@@ -259,7 +261,8 @@ def checksum_values(checksums: Checksums) -> dict[str, bytes]:
 
 
 def with_checksum_values(checksums: Checksums, values: Mapping[str, bytes]) -> Checksums:
-    """Return a row's checksums with their hidden values filled in from the decrypted `values`."""
+    """Return the checksums of a metadata row, with the values that are stored encrypted filled in from the decrypted
+    `values`."""
     return {name: Checksum(values[name], checksum.type) for name, checksum in checksums.items() if name in values}
 
 

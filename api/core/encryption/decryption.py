@@ -57,7 +57,8 @@ class ReadDecryptor:
     def load_part_key(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
         """Decrypt and store the key of the next part, which begins at byte `start` of the object.
 
-        Raises Corrupt if the part's seal is invalid or unexpected.
+        Raises Corrupt if the part's seal (its encrypted key and digests) is invalid, or is present although the object
+        is unencrypted.
         """
         if self._key is not None:
             key, stop = self._key.decrypt_part_secret(number, size, chunks, seal).key, start
@@ -107,9 +108,11 @@ class ReadDecryptor:
 
 
 def inline_body_plaintext(version: Version, body: Inline, key: ObjectKey | None) -> bytes:
-    """Return the plaintext of an inline body. `key` is the object's key, or None if the version is unencrypted.
+    """Return the plaintext of an inline body (one stored in the metadata). `key` is the object's key, or None if the
+    version is unencrypted.
 
-    Raises Corrupt if the body's seal is invalid or unexpected.
+    Raises Corrupt if the body's seal (its encrypted key and authentication data) is invalid, or is present although
+    none is expected.
     """
     assert (key is None) == (version.encryption is None), "a key must be given if and only if the version is encrypted"
     if key is None:
@@ -121,9 +124,9 @@ def inline_body_plaintext(version: Version, body: Inline, key: ObjectKey | None)
 
 
 def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
-    """Return the metadata of a part. If `key` is given, its hidden checksum values are decrypted.
+    """Return the metadata of a part. If `key` is given, the checksum values that are stored encrypted are decrypted.
 
-    Raises Corrupt if the part's seal is invalid.
+    Raises Corrupt if the part's seal (its encrypted key and digests) is invalid.
     """
     head = part.head
     if key is None or not has_hidden_checksums(head.checksums):
@@ -133,8 +136,8 @@ def decrypt_part_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
 
 
 def decrypt_part_heads(listed: PartsListed, key: ObjectKey | None) -> tuple[PartHead, ...]:
-    """Return the metadata of each part in a page of a multipart upload, with hidden checksum values decrypted if `key`
-    is given."""
+    """Return the metadata of each part in one page of a multipart upload's part list. Checksum values that are stored
+    encrypted are decrypted if `key` is given."""
     if key is None:
         return listed.parts
     return tuple(

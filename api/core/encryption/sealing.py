@@ -1,9 +1,9 @@
-"""Seals keys and digests with authenticated encryption, and encodes the inputs for sealing
-(docs/internals/encryption-format.md).
+"""Encrypts keys and digests with authenticated encryption, and encodes the inputs for that encryption
+(docs/internals/encryption-format.md). The encrypted result is called a seal.
 
 Every seal has its own AES-256-GCM key, which HKDF derives from a random salt. So no pair of key and nonce repeats,
-however many seals one key makes. A seal also commits to its key, so a wrong key can be distinguished from a corrupt
-seal.
+however many seals one key makes. A seal also contains a commitment to its key, so a wrong key can be distinguished from
+a corrupt seal.
 """
 
 import hmac
@@ -34,14 +34,15 @@ _SEAL_BYTES_MIN = 81
 
 
 def seal(key: bytes, purpose: str, plain: bytes, associated: bytes) -> bytes:
-    """Encrypt `plain`, and authenticate it together with `associated`. Each call returns a different result."""
+    """Encrypt `plain`, and authenticate it together with `associated`. Each call returns a different result, even for
+    the same input."""
     salt = os.urandom(KEY_BYTES)
     derived = _kdf(key, salt, purpose, 2 * KEY_BYTES)
     return _FORMAT + salt + derived[KEY_BYTES:] + aead.AESGCM(derived[:KEY_BYTES]).encrypt(_NONCE, plain, associated)
 
 
 def unseal(key: bytes, purpose: str, sealed: bytes, associated: bytes) -> bytes:
-    """Verify and decrypt the output of `seal`.
+    """Verify and decrypt a seal, which is the authenticated ciphertext that `seal` returns.
 
     Raises Corrupt (WrongKey) if the seal was made with another key, and Corrupt (BadSeal) if the seal or `associated`
     was modified.
@@ -78,8 +79,8 @@ def encode_name_value_pairs(entries: Mapping[str, bytes]) -> bytes:
 
 
 def parse_name_value_pairs(data: bytes) -> dict[str, bytes]:
-    """Parse the output of `encode_name_value_pairs` into a dictionary. The input must be trusted, such as the contents
-    of a verified seal."""
+    """Parse the output of `encode_name_value_pairs` into a dictionary. The input must be trusted, such as data that was
+    decrypted and authenticated."""
     fields, at = [], 0
     while at < len(data):
         start = at + 4

@@ -1,4 +1,4 @@
-"""Reads and changes the stored targets."""
+"""Reads and changes the notification and replication targets that are stored in the metadata."""
 
 from collections.abc import Callable
 
@@ -18,7 +18,8 @@ async def read_targets(meta: MetaCalls) -> tuple[Target, ...]:
 
 
 async def reseal_targets(meta: MetaCalls, sealer: Sealer, warn: Callable[[str], None]) -> int:
-    """Re-encrypt the credentials of all targets with the current cluster key, and return how many targets were changed.
+    """Re-encrypt the credentials of all notification and replication targets with the current cluster key, and return
+    how many targets were changed.
 
     Calls `warn` for each target that no cluster key can decrypt. Raises Refused (TargetChanged, NoSuchTarget),
     Unavailable, OutcomeUnknown.

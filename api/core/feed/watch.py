@@ -33,8 +33,10 @@ class FeedWatch:
         self._meta = meta
         self._read_s = read_s
         self._revision = 0
-        self._floor = 0  # any feed may have changed up to this revision
-        # The revision after which each bucket's feed is unchanged, as of `_revision`, keyed by bucket id.
+        # A lower bound for the revisions of feed changes: any feed may have changed up to this revision.
+        self._floor = 0
+        # For each bucket id, a revision after which the bucket's feed has no changes, up to the cluster revision
+        # `_revision`.
         self._changed: dict[int, int] = {}
         self._waiting: dict[trio.Event, int] = {}
         self._is_querying = False

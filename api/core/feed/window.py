@@ -61,7 +61,7 @@ class DeliveryWindow:
 
     @property
     def cursor(self) -> int:
-        """The revision up to which all changes are finished."""
+        """The revision of the change feed up to which no change is still waiting for delivery."""
         if self._unfinished:
             return max(self._skipped, next(iter(self._unfinished)) - 1)
         return max(self._skipped, 0 if self._last is None else self._last.revision)
@@ -111,7 +111,7 @@ class DeliveryWindow:
         if self.next_attempt_at > now:
             return None
         if self._consecutive_failures >= DOWN_AFTER_FAILURES and self._ready:
-            key = self._ready.pop()  # tries the newest key, in case the target only rejects a run of older keys
+            key = self._ready.pop()  # try the newest object key, in case the target rejects only a series of older keys
         elif self._consecutive_failures >= DOWN_AFTER_FAILURES or self._next_retry_time <= now:
             _, key = heapq.heappop(self._retries)
             self._retrying += 1

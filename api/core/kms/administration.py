@@ -131,13 +131,15 @@ class KeyAdministration:
         """Add a new version to a named key. The steward then rewraps all object keys with that version. Returns a
         warning, or None.
 
-        Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), Corrupt (BadSeal).
+        Raises Refused (NoSuchNamedKey, NamedKeyDisabled, TooManyKeyVersions), and Corrupt (BadSeal) if the key cannot
+        be decrypted.
         """
         key, warning = await self._find_named_key(name, call), None
         number = key.versions[0].number + 1
         if key.vault is not None and key.enabled:
             vault = await self._keys.vault_client(name, key.vault)
-            # Probe first, to distinguish invalid credentials from a missing permission to rotate.
+            # Test the key in Vault before rotating it, to distinguish invalid credentials from a missing permission to
+            # rotate.
             await vault.probe(key.vault)
             warning = None if await vault.rotate(key.vault) else _NOT_ROTATED_WARNING
             sample = await vault.probe(key.vault)
@@ -209,7 +211,8 @@ class KeyAdministration:
         credentials = replace(before, **given)
         if credentials.kubernetes_role and (credentials.secret or credentials.role_id):
             raise Refused("InvalidArgument", "a Vault login with Kubernetes accepts neither a token nor a role id")
-        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):  # each login method has its own path
+        # The login method has changed, and each method has its own mount path in Vault.
+        if bool(credentials.kubernetes_role) != bool(before.kubernetes_role):
             credentials = replace(credentials, auth_mount=body.auth_mount or "")
         if not ((credentials.secret or credentials.kubernetes_role) and vault.mount and vault.key) or "/" in vault.key:
             raise Refused(

@@ -15,8 +15,9 @@ from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 class VaultSharedState(msgspec.Struct, frozen=True):
     """The state of a Vault key that all processes share (see `api.core.kms.vault_state`).
 
-    `samples` has a test ciphertext for each version of the named key; no object of that version needs an older version
-    of the Vault key than its sample does. `refusal` is the error of the last login, if Vault refused it.
+    `samples` has a test ciphertext for each version of the named key. If Vault can still decrypt a sample, it can
+    decrypt that version's objects, because none of them needs an older version of the Vault key. `refusal` is the error
+    of the last login, if Vault refused it.
     """
 
     samples: tuple[tuple[int, bytes], ...] = ()

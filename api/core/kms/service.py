@@ -1,9 +1,9 @@
 """Wraps and unwraps object keys with named keys, for callers who may use them.
 
-A named key is cached with the access revision at which it was read, like any access rule
-(`api.core.access.authorization_state`). So using a key that is stored in the cluster needs no query, and a change of
-the key still applies from the next read or commit on. A key in Vault costs one call to Vault for each wrap and unwrap,
-and nothing that Vault has decrypted is cached.
+A named key is cached with the version of the access rules (the access revision) at which it was read, like any access
+rule (`api.core.access.authorization_state`). So using a key that is stored in the cluster needs no query, and a change
+of the key still applies from the next read or commit on. A key in Vault costs one call to Vault for each wrap and
+unwrap, and nothing that Vault has decrypted is cached.
 """
 
 import hashlib
@@ -58,8 +58,8 @@ class _CachedNamedKey:
 
 
 class KeyService:
-    """Wraps and unwraps object keys with named keys, for one process. All methods may raise Unavailable and Corrupt
-    (BadSeal)."""
+    """Wraps and unwraps object keys with named KMS keys, for one process. All methods may raise Unavailable, and
+    Corrupt (BadSeal) if decryption fails."""
 
     def __init__(
         self, meta: AccessMetadata, sealer: Sealer, keyring: Keyring | None = None, region: str = "us-east-1"
@@ -220,8 +220,8 @@ class KeyService:
         return known
 
     async def _authorize_key_use(self, use: NamedKeyUse, call: Call) -> tuple[_CachedNamedKey, int]:
-        """Authorize a use of a named key, and return the key and the access revision of the decision. The key is always
-        read again before a denial."""
+        """Authorize a use of a named key, and return the key and the revision of the access rules on which the decision
+        is based. A cached key is always read again before access is denied."""
         subject = named_key_subject(use.name)
         call.authorization.subjects.add(subject)
         is_fresh = False

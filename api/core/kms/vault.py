@@ -45,8 +45,9 @@ _REDIRECTS_MAX = 2
 _PREVENT_KEY_CREATION = {"type": "(the key does not exist)"}
 """Request fields with an invalid key type, which prevent Vault from creating a missing key.
 
-An encryption creates a missing key if the token is allowed to, and restoring the real key later would lose what was
-written in between. Vault only reads the type when it creates a key, and quotes an unknown type in its error.
+Vault creates a missing key during an encryption request if the token allows that. Restoring the real key later would
+then make everything written in between unreadable. Vault only reads the type when it creates a key, and quotes an
+unknown type in its error.
 """
 
 _SET_COMMAND = "`trilith kms set NAME --vault-token-file FILE`"
@@ -54,7 +55,8 @@ _SET_ROLE_COMMAND = "`trilith kms set NAME --vault-role-id ID --vault-token-file
 
 
 class SecretIdRefused(Unavailable):
-    """A refused login that counts towards the lockout of the AppRole."""
+    """A login that Vault refused, and that counts towards the limit of failures at which Vault locks out the
+    AppRole."""
 
 
 class CredentialsExpiry(NamedTuple):
@@ -69,7 +71,7 @@ class CredentialsExpiry(NamedTuple):
 class _ResponseData(msgspec.Struct):
     ciphertext: str = ""
     plaintext: bytes = b""
-    expiration_time: str = ""  # describes a secret id; the fields below describe a token
+    expiration_time: str = ""  # describes a Vault AppRole secret id; the fields below describe a Vault token
     period: int = 0
     renewable: bool = False
     issue_time: str = ""
@@ -156,7 +158,8 @@ class Vault:
     async def renew_token(self) -> float:
         """Renew the token if it is renewable, and return its new lifetime in seconds, or infinity if there is nothing
         to renew. Raises Unavailable."""
-        if self._credentials.needs_login:  # with a role, the client logs in again instead of renewing
+        # With a Vault role (AppRole or Kubernetes), the client logs in again instead of renewing its token.
+        if self._credentials.needs_login:
             return math.inf
         _, found = await self._call("auth/token/renew-self", {}, expected=400)
         return found.auth.lease_duration if found.auth and found.auth.lease_duration else math.inf
@@ -247,8 +250,8 @@ class Vault:
             text += "; the role must be bound to the service account, its namespace and the token's audience"
         elif status == 403:
             text += "; if `vault read sys/locked-users` lists the role, unlock it"
-        # Vault's errors have no codes, so match the text. A refusal of one host's address must not stop the logins of
-        # the other hosts.
+        # Vault's errors have no codes, so match the text. If Vault refuses a login only because of this host's IP
+        # address, the other hosts must still be allowed to log in.
         elif self._credentials.role_id and status == 400 and "source address" not in reason:
             remedy = f"set a valid secret id with {_SET_ROLE_COMMAND}"
             return SecretIdRefused("VaultUnavailable", f"Vault at {self._url} {text}; {remedy}")

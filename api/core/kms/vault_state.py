@@ -30,8 +30,8 @@ _RELEASE_S = 1.0
 
 
 def read_shared_state(sealer: Sealer, key: NamedKey) -> VaultSharedState:
-    """Return the shared Vault state of a named key, which is empty if the key is not in Vault. Raises Corrupt
-    (BadSeal)."""
+    """Return the shared Vault state of a named key, which is empty if the key is not in Vault. Raises Corrupt (BadSeal)
+    if the state cannot be decrypted."""
     return VaultSharedState() if key.vault is None else decrypt_credentials(sealer, key.name, key.vault).notes
 
 

@@ -1,8 +1,9 @@
 """Copies entire objects.
 
 A copy references the chunks of its source where it can. It stores the bytes again if those chunks would not survive the
-loss of a zone, or if it is encrypted differently from its source. Otherwise the source's key could decrypt the copy
-forever, and a readable MD5 could reveal a hidden MD5.
+loss of a zone, or if it is encrypted differently from its source. If differently encrypted objects shared chunks, the
+source's key could decrypt the copy forever, and the visible MD5 of one object could reveal the MD5 that the other's
+encryption hides.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -48,7 +49,7 @@ source.
 
 
 class Copies(ObjectReads):
-    """Adds the copy operation to the object reads."""
+    """Extends the operations that read objects with the operation that copies an object."""
 
     def __init__(
         self, meta: Metadata, buckets: Buckets, writer: Writer, reader: Reader, commits: Commits, keys: ObjectKeys
@@ -140,7 +141,8 @@ class Copies(ObjectReads):
                     raise
             except Refused as error:
                 if refused is not None and error.code in (refused.code, "NotDurable"):
-                    # Prefer the lookup's error, whose message includes the condition and the source.
+                    # Prefer the error from looking up the copy's source, because its message includes the failed
+                    # condition and the source.
                     raise refused from error
                 if error.code != "NotDurable":
                     raise
@@ -243,7 +245,8 @@ class Copies(ObjectReads):
 
 
 _LOOKUP_ERRORS = frozenset({"NoSuchBucket", "NoSuchKey", "NoSuchVersion", "PreconditionFailed"})
-"""Error codes of the source lookup that the commit also returns, unless the source has changed in between."""
+"""Error codes from looking up the source object of a copy that the copy's commit would also return, unless the source
+has changed in between."""
 
 
 def copy_may_share_source_chunks(

@@ -33,8 +33,8 @@ from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 from metaraft.protocol.retry import level_too_low_error
 
 LISTING_S = FILL_PAGE_S_MAX
-"""The time after which a listing returns an incomplete page with its continuation marker. Sparse listings have to read
-many rows."""
+"""The time after which a listing returns an incomplete page with its continuation marker. Filling a page can take long
+if few of the metadata rows that it reads match."""
 
 LISTING_TIME_FRACTION = 0.5
 """The fraction of a request's remaining time after which an incomplete page is returned. The rest is reserved for the

@@ -219,7 +219,8 @@ class ObjectReads:
     async def find_copy_source(
         self, source: ObjectToCopy, condition: Condition, call: Call, *, with_holders: bool
     ) -> ObjectFound:
-        """Find the source of a copy, and check its condition. Set `with_holders` if the source's bytes will be read.
+        """Find the source of a copy, and check its condition. Set `with_holders` if the source's bytes will be read, to
+        also get the disks that store its chunks.
 
         Raises Refused: the errors of `find`; PreconditionFailed; InvalidObjectState if the source is archived;
         InvalidRequest if the specified version is a delete marker.

@@ -142,8 +142,8 @@ class Objects(Copies):
         """Return the bucket that currently has the name of `row`, after the bucket may have been recreated during an
         upload.
 
-        Raises Unavailable (BucketReplaced) if its space, scheme, owner or encryption differs, because the stored body
-        then does not suit it.
+        Raises Unavailable (BucketReplaced) if its deduplication namespace, storage scheme, owner or encryption differs,
+        because the body was stored for the old bucket's settings.
         """
         fresh = (await self._buckets.find_current_bucket_by_name(row.name, call)).bucket
         if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
@@ -171,8 +171,8 @@ class Objects(Copies):
         `bypass` overrides a retention in GOVERNANCE mode. Raises Refused (NoSuchBucket, PreconditionFailed,
         ObjectLocked).
         """
-        # A bucket without object lock needs no bypass, and the cluster's feature level may be too low to support the
-        # flag.
+        # Set the flag that bypasses governance retention only if the bucket has object lock. Other buckets do not need
+        # it, and the cluster's feature level may be too low to support it.
         bypass = bypass and await self._buckets.has_object_lock(bucket, call)
         content = (condition, normalize_for_idempotency_key(version), *[bypass] * bypass)
         done = await self._commits.commit(
@@ -196,7 +196,8 @@ class Objects(Copies):
         Raises Refused (NoSuchBucket, LevelTooLow, CommandTooLarge).
         """
         if len(msgspec.msgpack.encode(deletions)) > DELETIONS_BYTES_MAX:
-            deletions = ()  # still commit the empty command, so that a retry skips the same deletions
+            # Still commit the empty command, so that a retry gets this result and skips the same deletions.
+            deletions = ()
         command = DeleteObjects(bucket, tuple(deletions), call.principal.name)
         done = await self._commits.maybe_commit(
             command, call, call.idempotency_key("DeleteObjects", bucket, "", request)

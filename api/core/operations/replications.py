@@ -120,7 +120,8 @@ class Replications:
         """Replace the replication rules of a bucket, or remove them if `new` is None. Return warnings about the targets
         of new rules.
 
-        If `replaces` is not None, the current rules must have that tag; an empty tag means that there must be no rules.
+        If `replaces` is not None, the current rules must have that version tag (`Replication.tag`); an empty tag means
+        that there must be no rules.
 
         Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
         RulesChanged, TargetLacks).
@@ -128,7 +129,8 @@ class Replications:
         await self._buckets.find(bucket, call)
         found = await MetaCalls(self._meta, until=call.deadline).read_or_default(GetReplication(bucket), LinksFound(()))
         current, is_operator, rules = found.rules, call.is_operator, None if new is None else encode(new)
-        # The replication configuration is unchanged, so keep the stored routes, which an operator may have set.
+        # The replication configuration is unchanged, so keep the stored routes (the rules in the form that the steward
+        # executes), which an operator may have set.
         if not is_operator and _rules_etag(rules) == _rules_etag(current):
             return []
         if not is_operator and new is not None:
@@ -188,8 +190,8 @@ class Replications:
 
 
 def _encode_non_operator_rules(new: Configuration, found: LinksFound) -> ReplicationRuleSet:
-    """Encode the rules that a user other than an operator sets, without SSE-KMS replication to targets whose routes
-    change.
+    """Encode the replication rules that a user other than an operator sets. If they change what is sent to a target,
+    SSE-KMS objects are not replicated to that target, because only an operator may allow that.
 
     Raises Refused (AccessDenied) if such a rule explicitly enables SSE-KMS replication.
     """
@@ -210,9 +212,11 @@ def _encode_non_operator_rules(new: Configuration, found: LinksFound) -> Replica
 
 
 def _check_rescan_keeps_replicas(rules: ReplicationRuleSet, found: LinksFound) -> None:
-    """Refuse a change of the rules that would start a second search for existing versions below feature level 4.
+    """Refuse a change of the replication rules that would start a second scan for existing versions to replicate, while
+    the cluster's feature level is below 4.
 
-    Such a search would replicate the delete markers that lifecycle has created, and so delete replicas.
+    Such a scan would replicate the delete markers that lifecycle rules have created, and so delete objects at the
+    target.
     """
     if (
         found.level >= LINK_VERIFICATION_LEVEL

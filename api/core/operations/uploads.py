@@ -1,8 +1,8 @@
 """Creates, completes and aborts multipart uploads. `api.core.operations.upload_parts` writes the parts.
 
 Completing an upload reads its list of parts, checks the request against the list, and commits on the condition that the
-list still has the same generation. If a part changes in between, the list is read again. The command contains only part
-numbers, so it is always small.
+list still has the same generation (version number). If a part changes in between, the list is read again. The command
+contains only part numbers, so it is always small.
 """
 
 import os

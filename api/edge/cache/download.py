@@ -46,7 +46,7 @@ response."""
 
 _RETRY_INTERVAL_S = 1.0
 _DISK_READ_ATTEMPTS_MAX = 2
-"""The number of attempts to read a damaged block from the disk before the disk is bypassed."""
+"""The number of attempts to read a damaged block from the edge's cache disk before the download bypasses the cache."""
 
 _REFERENCE_BYTES = 400
 """The estimated memory use of one chunk reference."""
@@ -145,8 +145,9 @@ class Download:
 
     async def _read_piece_with_ticket_renewal(self) -> memoryview:
         if self._starts[0] <= self._at < self._starts[-1]:
-            # A refusal means that the edge's ticket for the chunk has expired. ObjectGone may mean that a background
-            # rewrite has replaced the object's chunks. In both cases, new chunk references are requested.
+            # A refusal means that the edge's ticket (its temporary permission to read the chunk from the origin) has
+            # expired. ObjectGone may mean that a background rewrite has replaced the object's chunks. In both cases,
+            # new chunk references are requested.
             with suppress_unavailable("ObjectGone"), suppress(Refused):
                 return await self._read_next_piece()
         try:
@@ -170,7 +171,8 @@ class Download:
         self._at += len(piece)
         new, counters = max(0, self._at - self._counted_to), self._sources.counters
         self._counted_to += new
-        # `first` can equal `stop` if the last compressed frames are already in memory, so it is clamped.
+        # Count these bytes as a cache hit if block `first` was cached. The index is clamped, because `first` can equal
+        # `stop` if the last compressed frames are already in memory.
         if chunk_range.cached >> min(chunk_range.first, chunk_range.stop - 1) & 1:
             counters.hit_bytes += new
         else:

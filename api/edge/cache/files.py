@@ -41,10 +41,11 @@ class ScannedFile(NamedTuple):
 
 
 class BlockReadResult(NamedTuple):
-    """The result of reading and verifying blocks.
+    """The result of reading and verifying blocks of a cached chunk.
 
     `damaged` is the set of blocks that failed verification. `data` contains the blocks before the first damaged one,
-    and `fingerprints` contains their fingerprints. `hashes` is empty if the file's header is invalid.
+    and `fingerprints` contains fast checksums of these blocks. `hashes` is the chunk's list of block hashes from the
+    file's header, and is empty if that header is invalid.
     """
 
     data: memoryview
@@ -73,7 +74,7 @@ def chunk_file_path(folder: str, chunk_id: bytes) -> str:
 def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) -> bool:
     """Read blocks into a buffer without waiting for the disk, starting at block `first`.
 
-    Returns whether all the blocks were in the page cache and match the fingerprints.
+    Returns whether all the blocks were in the page cache and match their fingerprints (fast checksums).
     """
     try:
         file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
@@ -89,10 +90,10 @@ def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) ->
 def read_blocks(
     path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int, known_fingerprints: bytes
 ) -> BlockReadResult:
-    """Read and verify the blocks [first, stop).
+    """Read and verify the blocks [first, stop) of a cached chunk.
 
-    `hashes` is the chunk's verified hash list, and `known_fingerprints` contains the fingerprints of these blocks.
-    Either may be empty.
+    `hashes` is the chunk's verified list of block hashes. `known_fingerprints` contains the fingerprints of these
+    blocks, which are cheaper checksums. Either may be empty.
     """
     start = first * BLOCK_BYTES
     try:

@@ -1,8 +1,8 @@
 """The index of the cached chunks, which keeps them within the cache's size limit and the free space of its disk.
 
-The index is kept only in memory, and is rebuilt from the files at startup. Each chunk is charged for its header and for
-full blocks, so even tiny chunks cannot make the index large. The file of an evicted chunk is deleted only when its last
-user releases it.
+The index is kept only in memory, and is rebuilt from the files at startup. Each chunk counts towards the size limit
+with its header and with full blocks, so even tiny chunks cannot make the index large. The file of an evicted chunk is
+deleted only when its last user releases it.
 """
 
 import errno

@@ -49,7 +49,7 @@ SERVE_STALE_AFTER_S = 3.0
 
 _FRESH_S_MAX = DOWNLOAD_TICKET_S // 2
 """The maximum age at which a cached response is served as fresh. It is half the lifetime of the response's download
-ticket, which leaves the other half for the download."""
+ticket (the edge's permission to fetch the chunks from the origin), which leaves the other half for the download."""
 
 _RANGE_AND_CONDITION_HEADERS = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"

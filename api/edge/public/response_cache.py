@@ -15,7 +15,8 @@ from api.runtime.http.cache_control import CacheLifetime
 from api.runtime.http.records import record
 
 _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 200
-"""The approximate memory overhead of a cache entry, a header, a chunk reference and a reference's frame table."""
+"""The approximate memory overhead of a cache entry, a header, a chunk reference and a reference's table of compressed
+frames."""
 
 
 @record

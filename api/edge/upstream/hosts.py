@@ -142,7 +142,8 @@ class OriginHost:
                 if self.is_silent:
                     self.record_health(f"no response for {HOST_TIMEOUT_S:g} s")
                 for connection in self._busy:
-                    # Active uploads get more time, because an upload may be what delays the health check.
+                    # Requests that are still uploading get more time before they are aborted, because an upload may be
+                    # what delays the origin host's health check.
                     timeout_s = (
                         STALL_TIMEOUT_S if not self.is_silent else HOST_TIMEOUT_S if connection.has_begun_body else 0
                     )

@@ -97,7 +97,8 @@ def report_check_result(config: Config, request: CheckRequest, report: Report, o
     if report.objects_lost:
         report_backups_with_lost_chunks(config, report, observer)
     is_damaged = report.damaged and not request.repair and not report.deleted
-    # Differences take precedence over an incomplete check, whose exit code 5 scripts retry without reporting anything.
+    # If the check found differences and was also incomplete, return the exit code for differences. Scripts retry on
+    # exit code 5 (incomplete) without reporting anything.
     if is_damaged or not report.has_no_differences:
         return CommandExit.INCOMPLETE
     return CommandExit.OK if report.is_complete else CommandExit.UNAVAILABLE

@@ -1,4 +1,4 @@
-"""Shows the progress of a check: as a bar on a terminal, and otherwise as a line each minute."""
+"""Shows the progress of `trilith check`: as a bar on a terminal, and otherwise as one line each minute."""
 
 import time
 from collections.abc import Callable, Iterator

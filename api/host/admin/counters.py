@@ -81,7 +81,8 @@ def main(folder: str) -> None:
                 opened.enter_context(tempfile.TemporaryDirectory(prefix="trilith-check-", dir=snapshot_folder))
             )
         file = snapshot_folder / "check.snapshot"
-        # All checks use the same file name, under a lock, so the next check overwrites the leftovers of a killed check.
+        # All runs of the check use the same file name, under a lock, so the next run overwrites the file that a killed
+        # run left behind.
         with (
             (config.path(config.run) / "check.lock").open("a") as lock,
             open_check_meter(print_message, in_bytes=True) as progress,

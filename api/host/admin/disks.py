@@ -314,7 +314,8 @@ def _read_registered_disks(config: Config) -> tuple[SpaceInfo | None, list[tuple
     if all_here and not is_supervised and not listening:
         return None, []  # the cluster is certainly down, so do not wait for timeouts
     try:
-        # Connect without the configured chunk daemons, because unfinished daemons must not be registered yet.
+        # Connect without the chunk daemons in the configuration, because daemons whose setup is unfinished must not be
+        # registered yet.
         return run_with_cluster(msgspec.structs.replace(config, chunkd=()), act)
     except Unavailable:
         if is_supervised:

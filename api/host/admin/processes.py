@@ -28,7 +28,7 @@ from metaraft.protocol.zones import Zones
 
 _START_TIMEOUT_S = 120.0  # the same startup timeout as for `trilith up`
 _STATUS_TIMEOUT_S = 5.0  # timeout of the status request
-_SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
+_SETTLE_S = 10.0  # how long to wait for other nodes to come up; the API process polls the chunk daemons every second
 
 
 def require_node_on_this_host(config: Config, name: str) -> Config:
@@ -191,8 +191,8 @@ def _write_outage_reason(
     """Return the reason why writes to some bucket or storage class would fail with only the daemons `others`, or
     None."""
     name, verb = own.name, "be up"
-    # Skip the check for disks that accept new chunks when stopping a full disk, so that it can be restarted when all
-    # disks are full.
+    # When stopping the daemon of a full disk, do not require that enough other disks accept new chunks. Otherwise it
+    # could not be restarted when all disks are full.
     if _accepts_new_chunks(own):
         others, verb = list(filter(_accepts_new_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:

@@ -73,7 +73,8 @@ def replace_member(
 def prepare_member(config: Config, name: str, incarnation: str, listen: str = "") -> Path:
     """Create and return the folder of a replacement member or a new member on this host.
 
-    Raises Refused (NotSeated, MadeBefore) unless the cluster is waiting for a member with this incarnation id.
+    Raises Refused (NotSeated, MadeBefore) unless the cluster is waiting for a member with this incarnation id, which
+    identifies one instance of a member.
     """
     node = _find_member_config(config, name)
     if not is_incarnation(incarnation):
@@ -167,7 +168,7 @@ def _member_removed_error(node: MemberConfig) -> Refused:
 
 
 def _require_local_address(config: Config, node: MemberConfig, membership: Membership) -> None:
-    """Refuse to create a successor on this host with the address of another host."""
+    """Refuse to create a replacement member on this host if its address belongs to another host."""
     endpoint = dial_address(config, node, membership)
     if (
         isinstance(endpoint, TcpAddress)
@@ -236,7 +237,8 @@ def describe_required_voters(membership: Membership, node: MemberConfig) -> str:
 
 
 def _require_expected_incarnation(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:
-    """Check that the member's slot in the quorum is assigned to `incarnation`, and that it is not a voter yet.
+    """Check that the member's slot (its position in the Raft group) is assigned to `incarnation`, the id of this
+    instance of the member, and that the member is not a voter yet.
 
     Raises Refused (NotSeated, MadeBefore) otherwise. A voter's folder must not be created a second time, because the
     new folder would lack the votes that the voter has cast.

@@ -84,7 +84,8 @@ PROGRESS_INTERVAL_S = 10.0
 
 
 def reshape_server(config: Config, new: Sequence[Path]) -> None:
-    """Add the `new` folders to the server, and carry out the remaining steps of a layout change.
+    """Add the `new` folders to the server, and carry out the remaining steps of a change to its set of drives (its
+    layout).
 
     `is_changing` stays set in the layout if the steward needs more time. Errors of the disk and member operations
     propagate.
@@ -97,7 +98,7 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
     for folder in new:
         add_server_folder(_reload_config(config), folder)
     _register_pending_disks(_reload_config(config))
-    # Once the configuration is stored, the supervisor lists the new folders.
+    # Once the configuration is stored, the supervisor includes the new folders in its list of the server's folders.
     wait_until_host_files_saved(Path(config.base))
     staying = _remaining_folders(config := _reload_config(config), layout.leaving)
     if not is_reachable_by_other_hosts(config):
@@ -111,8 +112,8 @@ def reshape_server(config: Config, new: Sequence[Path]) -> None:
 
 
 def upgrade_restored_buckets(config: Config) -> str:
-    """Upgrade the buckets to the default protection for the current drives, after a smaller server's backup was
-    restored.
+    """Upgrade the buckets to the default storage scheme (replicas or erasure coding) for the current drives, after a
+    smaller server's backup was restored.
 
     The steward rewrites the objects afterwards. Returns a description of the default if it has changed, or else "".
     """
@@ -296,8 +297,8 @@ def _register_pending_disks(config: Config) -> None:
 
 
 def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], leaving: Collection[str]) -> None:
-    """Add or remove members so that three folders have one member each, or one folder if the server has fewer than
-    three.
+    """Add or remove metadata members so that three of the server's folders have one member each. A server with fewer
+    than three folders has a single member.
 
     The number of members decreases only when a folder is being removed.
     """
@@ -317,7 +318,7 @@ def _adjust_member_count(config: Config, staying: Sequence[ServerFolder], leavin
         kept.append(_add_member(_reload_config(config), folder, name))
     if len(kept) < wanted:
         raise Unavailable("TooFewDisks", f"too few of the server's folders are usable for {plural(wanted, 'member')}")
-    # If there are more than `MEMBERS` + 1 members, the owner added some manually, so keep them all.
+    # If there are more than `MEMBERS` + 1 metadata members, the operator added some manually, so keep them all.
     if leaving or len(current) <= MEMBERS + 1:
         _remove_members(config, kept[:wanted] if leaving or wanted > 1 else current, staying)
 
@@ -371,8 +372,8 @@ def _default_scheme_for_drives(config: Config, layout: ServerLayout, drives: int
 
 
 def _update_default_scheme(config: Config, drives: int) -> None:
-    """Set the default protection of new buckets to suit the number of drives, and wait until all API processes use
-    it."""
+    """Set the default storage scheme (replicas or erasure coding) of new buckets to suit the number of drives, and wait
+    until all API processes use it."""
     layout = read_layout(config)
     if (default := _default_scheme_for_drives(config, layout, drives)) != configured_redundancy_scheme(config):
         change_layout(config, lambda old: replace(old, automatic=(*old.automatic, default)))
@@ -403,8 +404,8 @@ def _advance_conversion_and_drain(config: Config, drives: int, leaving: Collecti
 
 
 async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: Admin) -> bool:
-    """Switch the buckets that need it to the default protection. Returns whether all their objects have been
-    converted."""
+    """Switch the buckets that need it to the default storage scheme (replicas or erasure coding). Returns whether all
+    their objects have been converted."""
     default, previous = (
         parse_storage_scheme(configured_redundancy_scheme(admin.config)),
         {*map(parse_storage_scheme, layout.automatic)},
@@ -421,7 +422,8 @@ async def _convert_buckets_to_default(layout: ServerLayout, drives: int, admin: 
             fitted.append(name)
             with suppress_refused("NoSuchBucket"):
                 await admin.meta.commit(SetScheme(name, default))
-    # Check for bucket conversions first, because a conversion adds to the rewrite queue.
+    # Check for buckets that are changing their storage scheme before checking the steward's rewrite queue, because such
+    # a conversion adds to that queue.
     if (await admin.read_space()).converting:
         return False
     return (await admin.meta.read(ListRewrites())).buckets.keys().isdisjoint(fitted)

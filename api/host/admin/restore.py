@@ -229,7 +229,7 @@ class FullRestore:
         drives = len(self.shape.disks)
         if drives > previous_drives:
             default = parse_storage_scheme(default_redundancy_for_drives(drives, parity_fragments_of(made.coded)))
-            # The old chunks also need space during a rewrite.
+            # While objects are rewritten to a new storage scheme, their old chunks still need disk space too.
             if self._free_bytes() > (1 + disk_bytes_per_byte(default)) * run.content_bytes:
                 change_layout(made, lambda _: infer_server_layout(made, previous_drives))
 

@@ -153,8 +153,8 @@ async def _hand_over_member(
             (at for at, one in membership.assignments.items() if one.address == str(successor_address)), None
         )
         if successor is None:
-            # With the maximum number of members, remove the old member first; the other four can still tolerate a
-            # failure.
+            # If the cluster already has the maximum of five members, remove the old member before adding its successor;
+            # the other four can still tolerate a failure.
             if len(membership.assignments) >= SLOTS_MAX:
                 membership = await remove_member_slot(operator, slot)
             successor = slot_of_added_member(next_member_name(operator.config, membership))

@@ -288,7 +288,7 @@ class ChunkCatalog:
                 if content := self._decode_chunk(data[offset : offset + length]):
                     entries.append(IndexEntry(pack_id, offset, len(content.data), content.chunk_id))
                 offset += length
-        # Do not list this pack as damaged: a backup run that needs its damaged chunks reports them as missing.
+        # Do not list this pack file as damaged: a backup run that needs its damaged chunks reports them as missing.
         self._destination.damaged.pop(pack_name(pack_id), None)
         return entries
 

@@ -61,11 +61,11 @@ class RunManifest(msgspec.Struct, frozen=True, kw_only=True):
     """The manifest of one backup run.
 
     The run's metadata references `chunks` chunks with `content_bytes` bytes, of which `sent_chunks` were new.
-    `sent_bytes` includes the metadata. `cluster_keys` lists the ids of the keys that the cluster had.
+    `sent_bytes` includes the metadata. `cluster_keys` lists the ids of the encryption keys that the cluster had.
 
-    The run has read back the files of earlier runs up to the position `read_up_to`, and could not repair the
-    `damaged_files` (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged. `folder` is
-    the cluster folder.
+    The run has verified the files of earlier runs, by reading them back, up to the position `read_up_to`, and could not
+    repair the `damaged_files` (`api.host.backup.repair`). A later run sets `damage` if this run's metadata is damaged.
+    `folder` is the cluster folder.
     """
 
     name: str

@@ -106,7 +106,8 @@ async def find_lost_chunk_ids(admin: Admin, chunk_ids: Sequence[bytes]) -> set[b
 
 
 def store_restored_chunks(cluster: BlockingClusterConnection, saved: list[ChunkContent]) -> list[int]:
-    """Store chunks from a backup under every scheme with which the cluster references them, and return their sizes."""
+    """Store chunks from a backup under every storage scheme (replicas or erasure coding) with which the cluster
+    references them, and return their sizes."""
     admin, contents = cluster.admin, {content.chunk_id: content for content in saved}
     rows = [chunk for chunk in cluster.call(find_chunks_by_id, admin.meta, [*contents]) if chunk.chunk_id in contents]
     for scheme in {chunk.scheme for chunk in rows}:

@@ -41,8 +41,8 @@ _RENEWAL_S, _RETRY_S = 180.0, 30.0
 With these values, few lock files accumulate in a store that forbids deletes, and renewals may fail for seven minutes.
 """
 
-# In a lock file's name, shows that its process also holds flock(2); hexadecimal so that older releases parse it, and
-# longer than the name's random part.
+# A marker in a lock file's name which shows that the lock's process also holds flock(2). It is hexadecimal so that
+# older releases can parse the name, and longer than the name's random part.
 _FLOCK_MARKER = "f10c00000"
 _LOCK_NAME = re.compile(r"locks/(shared|exclusive)-([0-9a-f]+)-(\d{1,10})-(\d{1,20})-((?:f10c00000)?[0-9a-f]{1,8})")
 """Matches the name of a lock. Each file of the lock has this name plus a sequence number, which earlier releases
@@ -132,7 +132,7 @@ class Lock:
             except Unavailable as error:
                 if error.code != "DestinationBusy" or _now() >= deadline:
                     raise
-            self._release()  # back off, because the other process may be waiting for this one
+            self._release()  # release the lock and back off, because the other process may be waiting for this one
             flock.close()
             time.sleep(pause_s := min(ACQUIRE_TIMEOUT_S / 4, pause_s * (1.5 + secrets.randbelow(100) / 100)))
             self._flock_and_write_lock_file(flock)
@@ -166,7 +166,7 @@ class Lock:
                 )
         for file in ended:
             if not self._store.delete(file.name, or_hide=True):
-                break  # the store would also refuse to delete the remaining, newer files
+                break  # the backup store would also refuse to delete the remaining, newer lock files
 
 
 def _is_stale_lock(files: list[ListedFile], name: re.Match[str], now_s: float, *, lacks_flock: bool) -> bool:

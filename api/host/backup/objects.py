@@ -74,7 +74,7 @@ class KeyRestoreOutcome(NamedTuple):
 
 
 class BackupKeyring:
-    """Decrypts the object keys of a backup run, using the named keys in that run's metadata. Thread-safe.
+    """Decrypts the object keys of a backup run, using the named KMS keys in that run's metadata. Thread-safe.
 
     Methods raise Refused (NoClusterKey, NoSuchNamedKey, ...) if a key is unavailable, and Corrupt (BadSeal) if a key
     cannot be decrypted.
@@ -127,7 +127,7 @@ class BackupKeyring:
         return verify_associated_data(self._decrypt_with_vault(sealer, key.name, key.vault, wrapped.sealed), associated)
 
     def _decrypt_with_vault(self, sealer: Sealer, name: str, key: VaultKey, sealed: bytes) -> bytes:
-        """Decrypt a sealed object key with Vault.
+        """Decrypt an encrypted object key with Vault.
 
         After a failure, Vault is not contacted again for this named key, because it locks a role after a few refused
         logins.

@@ -138,7 +138,8 @@ class _SpaceReclaimer:
             entries, packs = entries + len(some), packs + 1
         files_max = 2 * (entries // INDEX_ENTRIES + packs // INDEX_PACKS) + _SPARE_INDEX_FILES
         is_due = catalog.damaged or catalog.indexed > 2 * entries or len(catalog.index_files) > files_max
-        # Skip the rewrite under Object Lock: the old files would stay, and each removal would add another full index.
+        # Do not rewrite the backup's index under Object Lock: the old index files could not be deleted, so each removal
+        # of a backup run would add another full index.
         if is_due and not self._result.locked and not self._result.locked_bytes:
             for some in self._entries_of_remaining_packs():
                 catalog.add_to_index(some)

@@ -38,7 +38,8 @@ _HANDLED_SUFFIX = ".settled"
 report."""
 
 _DAMAGED_FILES_MAX = 10_000
-"""The maximum number of damaged files in one damage report. After a full report, the next run reads back everything."""
+"""The maximum number of damaged files in one damage report. If a report reaches this limit, the next backup run reads
+back all files."""
 
 
 def store_damage_report(destination: Destination) -> None:
@@ -80,7 +81,7 @@ class BackupScrubber:
         catalog.find_damaged_chunks(
             catalog.select_chunks_in_packs(self._is_due_for_scrub), skips_archived=not everything
         )
-        # Any other pack may need the same unknown cluster key.
+        # A cluster key that is unknown here may be needed by any other pack (file of backed-up chunks) too.
         if self._destination.lacks_key and self._length < _RING_SIZE:
             self.scrub_packs(catalog, now_ms, everything=True)
 
@@ -90,7 +91,8 @@ class BackupScrubber:
         Returns the manifest of the new run, with the results of the repair added.
         """
         destination = self._destination
-        # Empty the damaged index files, whose entries have been rewritten to another index file.
+        # Replace the damaged index files with empty ones. Their entries have already been written to another index
+        # file.
         for name in () if destination.lacks_key else catalog.damaged:
             destination.write(name, b"")
         has_news = bool(self.damage_reports or destination.damaged.keys() - self._known)
@@ -100,7 +102,8 @@ class BackupScrubber:
         named = {name.partition("/")[2].partition(".")[0] for name in self.suspects}
         for number, run in enumerate(self.runs):
             is_due = not run.is_intact or run.name in named or self._is_due_for_scrub(run.name)
-            with suppress_refused("NoClusterKey", "InvalidObjectState"):  # a lifecycle rule may have archived the files
+            # A lifecycle rule of the backup bucket may have moved the files to an archive storage class.
+            with suppress_refused("NoClusterKey", "InvalidObjectState"):
                 if (is_due or has_news) and (
                     found := self._recheck_earlier_run(run, catalog, reads_metadata=is_due)
                 ) != run:
@@ -149,8 +152,8 @@ class BackupScrubber:
             for _ in destination.read_parts(f"{run.name}.metadata", run.metadata_parts if reads_metadata else 0):
                 pass
         except Corrupt as error:
-            # Drop a permanently lost chunk list from the manifest, or it would stop every later removal from freeing
-            # space.
+            # If a run's list of chunk ids is permanently lost, drop it from the run's manifest. Otherwise no later
+            # removal of backup runs could free space, because that needs the chunk list of every remaining run.
             has_ids = missing is not None or _may_be_transient_read_error(error)
             return replace(run, damage=error.message, id_parts=run.id_parts if has_ids else 0)
         return run

@@ -29,7 +29,8 @@ UNFINISHED_FOLDER = "unfinished"
 """The subfolder in which files are written before they are renamed to their final names."""
 
 SPARSE_CONTENT = b"\0"
-"""File content that is stored as a sparse file in a folder. It needs no disk block, so even a full drive accepts it."""
+"""File content that is stored as a sparse file if the backup destination is a folder. It needs no disk block, so even a
+full drive accepts it."""
 
 _READ_ATTEMPTS = 4
 _VERSIONS_MAX = 100_000
@@ -96,7 +97,7 @@ class FolderStore(BackupStore):
                 else:
                     opened.writelines(pieces)
                 sync_file(opened)
-                # Leave the page cache to the cluster's data.
+                # Keep backup files out of the page cache, which the cluster's own data needs.
                 os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             draft.replace(file)
         except OSError as error:  # add the path, which the error of a failed write lacks
@@ -111,7 +112,7 @@ class FolderStore(BackupStore):
             with (self._root / name).open("rb") as opened:
                 opened.seek(start)
                 data = opened.read(max(0, min(stop, os.fstat(opened.fileno()).st_size) - start))
-                # Cached pages would hide damage from later reads.
+                # Data in the operating system's page cache would hide damage on the drive from later reads.
                 os.posix_fadvise(opened.fileno(), start, len(data), os.POSIX_FADV_DONTNEED)
                 return data
         except FileNotFoundError:

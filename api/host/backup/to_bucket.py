@@ -151,7 +151,8 @@ def _has_lifecycle_rule(cluster: BlockingClusterConnection, bucket: str, prefix:
 
 
 def _restore_start_revision(record: Path, current: int) -> int:
-    """Return the revision at which the first attempt of this restore began, which is kept in the file `record`.
+    """Return the metadata revision at which the first attempt of this restore began, which is kept in the file
+    `record`.
 
     If the file is lost, the only effect is that `plan_key_restore` writes fewer versions.
     """
@@ -177,7 +178,7 @@ def _ensure_bucket(cluster: BlockingClusterConnection, saved: BackupRunReader, s
         if isinstance(scheme, ErasureCoded)
         else scheme.disks > len(writable_disks(disks, 0))
     ):
-        # This cluster has too few disks for the bucket's original scheme.
+        # The restored bucket cannot have its original storage scheme, because this cluster has too few disks for it.
         scheme = Replicated(cluster.admin.config.copies)
     command = CreateBucket(name, source.owner, scheme, source.region, {}, None, source.encryption)
     command, lacks = replace(command, compression=source.compression), "access rules and object lock"

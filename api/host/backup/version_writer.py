@@ -185,7 +185,8 @@ class VersionWriter:
             if (choice := resolve_encryption(None, self._bucket)) is None:
                 return None, None
             keys = ObjectKeys(self._cluster.client, self._keys)
-            # Use an object key that does not hide the digests, so that the version keeps its ETag.
+            # Use an encryption key that is not marked as hiding the object's digests (such as its MD5), so that the
+            # restored version keeps its ETag.
             new = await keys.create_key(choice, (self._bucket.name, key), call, ObjectKey())
             sizes = [
                 (number or position, size) for position, (number, size) in enumerate(part_numbers_and_sizes(body), 1)
@@ -280,9 +281,11 @@ class _PendingChunks:
         )
 
     async def _renew_stored_chunks(self, admin: Admin) -> None:
-        """Renew the stored replicas and fragments, so that garbage collection does not delete them before the commit.
+        """Renew the garbage collection protection of the stored replicas and fragments, so that they are not deleted
+        before the commit.
 
-        A file that cannot be renewed keeps its old acknowledgement, which the commit refuses if it is too old.
+        If the renewal fails for a file, the disk's earlier acknowledgement of that file is used. The commit refuses an
+        acknowledgement that is too old.
         """
         seen, held, renewed = (await admin.read_space()).revision, defaultdict[bytes, list[bytes]](list), set()
         for file in (file for files in self._files.values() for file in files):

@@ -241,9 +241,9 @@ class HostFolder:
         self.release()
 
     def probe_drive(self) -> None:
-        """Check that the drive is writable, without writing to it. Blocks while the drive is frozen.
+        """Check that the drive is writable, without writing to it. Blocks while the drive's file system is frozen.
 
-        A drive that does not spin must also be able to read a file.
+        On a solid-state drive, which has no spin-down to disturb, the check also reads a file.
         """
         if has_file_system_aborted(self.path):
             raise OSError(errno.EIO, "its file system has stopped after an error")

@@ -252,7 +252,7 @@ class FolderSet(ExitStack):
         return "" if any(not one.problem for one in self.used_folders) else "; ".join(problems)
 
     def findings(self) -> list[FolderFinding]:
-        """Return the problems of the folders, as findings for the status. Does not block."""
+        """Return the problems of the folders, as entries for the cluster status. Does not block."""
         found = [*filter(None, map(self._finding_for_folder, self.folders))]
         explained = {name for one in found for name in one.nodes}.union(self.layout.leaving)
         nodes: list[Server] = [*self.config.chunkd, *self.config.member]
@@ -474,7 +474,7 @@ class FolderSet(ExitStack):
     def _is_diverged_folder(self, one: HostFolder) -> bool:
         """Return whether a folder belongs to this cluster but has a diverged history.
 
-        A folder whose `cluster.copy` is from the cluster before a recovery is not a fork.
+        A folder whose `cluster.copy` is from the cluster before a recovery does not count as diverged.
         """
         copy, config = one.scan.copy, one.scan.config
         if copy is None or config is None or config.cluster_id != self.config.cluster_id:

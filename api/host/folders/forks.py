@@ -33,7 +33,8 @@ The list takes 9 kB, and covers years of weekly restarts.
 def copy_with_next_generation(copy: HostFilesCopy) -> HostFilesCopy:
     """Return the content of `cluster.copy` with the next generation (version) number.
 
-    The number has a random part, so that two forks get different numbers even if their clocks are behind.
+    The number has a random part, so that two copies of a server's folders that run separately (forks) get different
+    numbers even if their clocks are behind.
     """
     generation = max(time.time_ns(), copy.generation + 1) + secrets.randbelow(1_000_000)
     history = (*copy.history, copy.generation)[-HISTORY_MAX:] if copy.generation else ()
@@ -42,13 +43,14 @@ def copy_with_next_generation(copy: HostFilesCopy) -> HostFilesCopy:
 
 def includes_majority_generation(own: HostFilesCopy, other: HostFilesCopy) -> bool:
     """Return whether the history of `own` includes the last version of `other` that a majority of the members' folders
-    has stored."""
+    has stored. Both arguments are contents of `cluster.copy`."""
     listed = (*own.history, own.generation)
     return _last_majority_generation(other) in listed or _last_majority_generation(other) < listed[0]
 
 
 def choose_majority_copy(scans: Sequence[FolderScan]) -> HostFilesCopy | None:
-    """Return the newest `cluster.copy` that most folders agree with, or None if two diverged histories are tied."""
+    """Return the newest `cluster.copy` (the checksummed copy of the configuration and key files) that most folders
+    agree with, or None if two diverged histories are tied."""
     copies = [(scan.copy or HostFilesCopy(files=scan.files), scan.nodes) for scan in scans]
     for own, _ in sorted(
         copies, key=lambda pair: (_last_majority_generation(pair[0]), pair[0].generation), reverse=True
@@ -63,17 +65,19 @@ def choose_majority_copy(scans: Sequence[FolderScan]) -> HostFilesCopy | None:
         agreeing = sum(bool(copy.generation) for copy, _ in copies) - len(others)
         if forks and agreeing == forks + denying:
             return None
-        if agreeing >= forks + denying:  # a tied vote is fine: one of two folders may just have been rolled back
+        # A tie between the folders is accepted: one of two folders may just have been rolled back to an older state.
+        if agreeing >= forks + denying:
             return own
     return None
 
 
 def has_diverged_metadata(chosen: HostFilesCopy, folders: Sequence[HostFolder]) -> bool:
-    """Return whether half of the folders look older than the `chosen` copy, but have metadata that has diverged from
-    it.
+    """Return whether half of the folders look older than the `chosen` copy of `cluster.copy`, but have metadata that
+    has diverged from it.
 
-    If the original server crashed, it has created no generation since it was copied. So only its metadata shows that it
-    kept running. Blocks; call it in a thread.
+    This happens when a server's folders were copied and both sets have run. If the original server crashed, it has
+    written no new generation (version) of `cluster.copy` since it was copied, so only its metadata shows that it kept
+    running. Blocks; call it in a thread.
     """
     copies = {one: one.scan.copy for one in folders if one.scan.copy}
     newer = [one for one, copy in copies.items() if includes_majority_generation(copy, chosen)]

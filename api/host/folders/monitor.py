@@ -49,7 +49,7 @@ FAILED_STARTS_MAX = 10
 RETRY = Backoff(2.0, 600.0)
 
 RESHAPE_RETRY = Backoff(2.0, 30.0)
-_RESHAPE_KEY = "the layout"  # pseudo node name under which reshape retries are tracked
+_RESHAPE_KEY = "the layout"  # pseudo node name under which the retries of adding or removing drives are tracked
 
 REPLACEMENT_PERIOD_S = 3600.0
 """The period within which a node is replaced at most twice. A faulty drive might otherwise damage one replacement after
@@ -83,11 +83,11 @@ class FolderMonitor:
         self._added_folders: list[HostFolder] = []
         self._is_handling_failed_drives = False
         self._to_close: list[HostFolder] = []  # the failed folders whose nodes have stopped
-        # The failed folders that are still needed to read some chunks.
+        # The folders on failed drives that are still needed to read some chunks.
         self._needed_failed_folders: list[HostFolder] = []
 
     async def run(self) -> None:
-        """Watch the folders, and return when the host must restart from a work folder.
+        """Watch the host's folders, and return when the host must restart from a temporary work folder.
 
         Raises Unavailable (CannotServe) if a server has lost too many nodes to serve requests.
         """
@@ -208,7 +208,7 @@ class FolderMonitor:
                 if _has_failed_permanently(child) or child.failed_starts >= FAILED_STARTS_MAX
             ]
             if kind is MemberConfig and self._folders.layout.is_changing and len(lost) < len(children):
-                continue  # during a layout change, the lost members may not be voters
+                continue  # while drives are being added or removed, the lost members may not be voters
             if lost and len(children) - len(lost) <= (len(children) // 2 if kind is MemberConfig else 0):
                 causes = "; ".join(
                     f"{child.name}: {child.log.last_failure_reason() or child.failure}" for child in lost
@@ -241,7 +241,8 @@ class FolderMonitor:
         if self._reshape_error:
             return [*found, FolderFinding("degraded", f"{text}, but cannot continue yet: {self._reshape_error}")]
         new = {name for one in self._added_folders if not one.problem for name in self._node_names_in_folder(one)}
-        # List the new nodes in this finding, so that their brief downtime is not reported separately.
+        # List the new nodes in this entry of the cluster status, so that their brief downtime is not reported as a
+        # separate problem.
         nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
 
@@ -321,7 +322,7 @@ class FolderMonitor:
 
         return await trio.to_thread.run_sync(request, abandon_on_cancel=True)
 
-    # ---- replacements, and additional drives
+    # ---- replacing failed nodes, and adding drives
 
     @property
     def _is_layout_change_due(self) -> bool:
@@ -330,8 +331,8 @@ class FolderMonitor:
         )
 
     async def _run_next_recovery_or_layout_task(self) -> None:
-        """Replace one failed node, or else reshape the server. Only one task runs at a time, because each may change
-        the members."""
+        """Replace one failed node, or else continue adding or removing the server's drives. Only one task runs at a
+        time, because each may change the metadata members."""
         with suppress(TrilithError):
             suspects, facts = self._nodes_to_check(), await self._read_status()
             if (
@@ -354,15 +355,16 @@ class FolderMonitor:
             self._next_attempt_at[_RESHAPE_KEY] = trio.current_time() + RESHAPE_RETRY.delay_after_failures(
                 self._failures[_RESHAPE_KEY]
             )
-            # Do not report the first failure of the layout change, which a leader election may cause.
+            # Do not report the first failure while adding or removing drives, because a leader election may have caused
+            # it.
             self._reshape_error = str(error) if self._failures[_RESHAPE_KEY] > 1 else ""
         else:
             self._failures[_RESHAPE_KEY], self._reshape_error, self._added_folders = 0, "", []
         self._supervisor.changed.set()
 
     def _nodes_to_check(self) -> list[SupervisedNode]:
-        """Return the nodes on working drives that have exited and are not restarted, or that have not been checked
-        since their process started."""
+        """Return the nodes on working drives that have exited and are not being restarted, or that have not been
+        checked since their process started."""
         return [
             child
             for child in self._supervisor.children
@@ -377,8 +379,8 @@ class FolderMonitor:
         ]
 
     async def _check_and_replace_nodes(self, suspects: list[SupervisedNode], facts: dict[str, Any]) -> bool:
-        """Check the `suspects` against the cluster status, and replace the first node that needs it. Returns whether
-        one did."""
+        """Check the nodes in `suspects` against the cluster status, and replace the first node that needs it. Returns
+        whether a node needed replacement."""
         nodes = {node["name"]: node for kind in ("members", "chunkds") for node in facts[kind]}
         hosts = {"", *(nodes[one.name]["host"] for one in self._config.chunkd if one.name in nodes)}
         for child in suspects:
@@ -387,7 +389,7 @@ class FolderMonitor:
                 self._next_attempt_at[child.name] = trio.current_time() + REPLACEMENT_PERIOD_S
             elif _has_failed_permanently(child) or self._has_unfinished_replacement(child, node):
                 await self._replace_node(child)
-                return True  # check no more nodes, because the node replacement has made the cluster status stale
+                return True  # check no more nodes: replacing this node has made the fetched cluster status stale
             elif node["up"]:
                 self._healthy_processes[child.name] = child.process
                 if self._failed_replacements.pop(child.name, None):
@@ -412,7 +414,7 @@ class FolderMonitor:
         except (TrilithError, OSError) as error:
             self._failures[name] += 1
             self._next_attempt_at[name] = trio.current_time() + RETRY.delay_after_failures(self._failures[name])
-            # Not a failure: the owner is replacing the node manually.
+            # Not a failure: the operator is replacing the node manually.
             if not (isinstance(error, TrilithError) and error.code == "ReplacementUnderWay"):
                 text = f"the server could not rebuild the data on {path} yet ({name}: {error})"
                 self._failed_replacements[name] = FolderFinding("degraded", text, folder=str(path))

@@ -112,8 +112,8 @@ def locate_nodes(
 def is_new_drive(folder: Path, mounts: Mapping[Path, Mount | None], used: Sequence[Path]) -> bool:
     """Return whether an additional, empty folder is on a mounted drive.
 
-    It must be mounted like all given folders with the same parent. If there are none, it must be mounted like one of
-    the `used` folders.
+    The folder must be mounted in the same way (`Mount`) as all given folders with the same parent. If there are none,
+    it must be mounted in the same way as one of the `used` folders.
     """
     if (mount := mounts[folder]) is None:
         return False

@@ -42,9 +42,10 @@ _CHECKSUM_BYTES = 32
 class HostFilesCopy(msgspec.Struct, frozen=True):
     """The content of the file `cluster.copy`: a versioned copy of a host's configuration and key files.
 
-    `generation` is its version number, and `history` lists the earlier ones. `places` has the last location of each
-    node. `settled` is the last version that the folders of a majority of the members have stored, and `witnesses` lists
-    the nodes in those folders (see `forks`).
+    `generation` is its version number, and `history` lists the earlier version numbers. `places` has the last known
+    location of each node's data. `settled` is the last version that the folders of a majority of the members have
+    stored, and `witnesses` lists the nodes in those folders. These two fields serve to detect copied folders that have
+    diverged (see `forks`).
     """
 
     generation: int = 0
@@ -141,7 +142,7 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
     """
     if before is None or (found or b"").startswith(_SYMLINK_PREFIX):
         return False
-    if found is None:  # commands delete optional files on purpose
+    if found is None:  # a missing optional file is not damage, because commands delete such files on purpose
         return _is_required_file(name)
     flips = [a ^ b for a, b in zip(before, found, strict=True) if a != b] if len(before) == len(found) else []
     is_flipped = len(flips) == 1 and flips[0].bit_count() == 1
@@ -152,7 +153,8 @@ def is_damaged(name: str, before: bytes | None, found: bytes | None, *, was_writ
         return is_flipped or is_cut or has_zeros
     old, new = _parse_config(before), _parse_config(found)
     if old is None or new is None:
-        # Any other invalid file content is an editing mistake, not damage.
+        # Any other invalid content of a configuration or key file is treated as an editing mistake, not as drive
+        # damage.
         return len(flips) == 1 or is_cut or has_zeros or not was_written
     if is_cut:
         return not (was_written and found.endswith(b"\n") and new.api and new.steward == old.steward)
@@ -200,7 +202,7 @@ def _is_valid_key_file(name: str, content: bytes) -> bool:
 
 
 def _config_without_settings(config: Config) -> Config:
-    """Return the configuration with its user-editable settings reset, for comparison.
+    """Return the configuration with its user-editable settings reset, so that the check for file damage ignores them.
 
     A person may change one digit of a setting, which would look like a flipped bit.
     """

@@ -59,9 +59,9 @@ from metaraft.protocol.client import MetaClient
 _POLL_S = 0.1
 
 _PAUSE_S_PER_HOST = 0.5
-"""The pause between two polls of the other hosts, for each host in the list.
+"""The pause between two polls of the other hosts is this time multiplied by the number of hosts in the list.
 
-It limits each host of a large cluster to two connection attempts per second.
+This limits each host of a large cluster to two connection attempts per second.
 """
 
 
@@ -76,7 +76,8 @@ def run_autojoin_host(spec: HostSpec, hosts: str, secret_file: Path, settings: P
     _refuse_single_machine_cluster(spec.folder, hosts)
     log.log_only_errors()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
-    # Ignore SIGUSR1 here in the main thread, because the thread that locks the folder cannot set signal handlers.
+    # Ignore SIGUSR1 here in the main thread, because the thread that later locks the cluster folder cannot set signal
+    # handlers.
     signal.signal(signal.SIGUSR1, signal.SIG_IGN)
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _raise_sigint)

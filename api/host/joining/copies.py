@@ -1,8 +1,8 @@
-"""Raises a `trilith server` cluster to three copies when it grows to three hosts.
+"""Raises a `trilith server` cluster to three replicas of each chunk when it grows to three hosts.
 
-A server keeps as many copies as it has folders, so its low number of copies was not a deliberate choice. In any other
-cluster the operator has chosen the number, so it is kept. A bucket whose number of copies was set explicitly keeps that
-number too.
+A server keeps as many replicas as it has folders, so its low number of replicas was not a deliberate choice. In any
+other cluster the operator has chosen the number, so it is kept. A bucket whose number of replicas was set explicitly
+keeps that number too.
 """
 
 from copy import replace
@@ -25,7 +25,7 @@ MANUAL_COPIES_ADVICE = "run `trilith settings set copies=3`, and `trilith bucket
 
 
 def should_raise_copies(config: Config) -> bool:
-    """Return whether the cluster is raised to three copies when its third host joins."""
+    """Return whether the cluster's default number of replicas is raised to three when its third host joins."""
     return config.copies < COPIES and was_created_by_server_command(config)
 
 
@@ -45,15 +45,15 @@ def raise_to_three_copies(config: Config) -> None:
         sharing, restarts = ChangePublisher(config), RestartWaiter(config)
         sharing.publish({f"{SETTING_PREFIX}copies": str(COPIES).encode()})
         try:
-            # Until the API processes have restarted, a new bucket may get the previous default number of copies.
+            # Until the API processes have restarted, a new bucket may get the previous default number of replicas.
             sharing.finish(restarts)
         finally:
             run_with_admin(config, change_buckets, quiet=True)
     except TrilithError:
         print_message(f"the hosts have joined, but some buckets may lack three copies: {MANUAL_COPIES_ADVICE}")
         raise
-    # Stop treating the number of copies as automatic, so that the status does not question the operator's later
-    # changes.
+    # Stop treating the number of replicas as automatically chosen, so that the cluster status does not warn when the
+    # operator changes it later.
     if config.is_server:
         change_layout(config, lambda layout: replace(layout, automatic=()))
     print_message("the buckets keep three copies from now on; existing objects are copied in the background")

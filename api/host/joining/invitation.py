@@ -254,8 +254,8 @@ class Invitation:
             return assignment(self.lost.members)
         reserved = {name: host for host, assignment in self._assignments.items() for name in assignment.members}
         earlier = invited_members(own_peer_check(self._config).current_registry(), members, join.address)
-        # First choose among the members that no earlier invitation has planned to move. If none is left, ignore those
-        # plans, because their hosts may never finish joining.
+        # Choose a member to move to the joining host, preferably one that no earlier invitation has planned to move. If
+        # none is left, ignore those plans, because their hosts may never finish joining.
         for moving in (earlier | reserved, reserved):
             if found := member_to_move(members, moving, f"meta-{number}"):
                 return assignment((found,))
@@ -387,9 +387,10 @@ def config_for_joining_host(
 
     def listen(text: str) -> str:
         where, port = parse_listen_address(text)
-        if is_loopback(where) or not pattern.insecure_listen:  # a TLS certificate is valid for one host only
+        # This host's TLS certificate is not valid for the joining host.
+        if is_loopback(where) or not pattern.insecure_listen:
             return format_listen_address("127.0.0.1", port)
-        # The same wildcard address that this host listens on.
+        # Give the joining host the same wildcard listen address that this host uses, if it uses one.
         return format_listen_address(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104
 
     _, api, steward = host_node_names(number)

@@ -225,7 +225,8 @@ async def _target_member_count(meta: MetaClient, asked: int, current: int) -> in
             f"the cluster has {plural(current, 'member')}, which is more than requested; "
             "use `trilith member remove` to remove one",
         )
-    # Round up to an odd number: an even count means that an earlier invitation added only one of two new members.
+    # Round the number of metadata members up to an odd number: an even count means that an earlier invitation added
+    # only one of two new members.
     wanted = asked or max(FAULT_TOLERANT_HOSTS_MIN, current | 1)
     if wanted > current:
         try:
@@ -245,7 +246,7 @@ async def remove_moved_members(config: Config, members: Iterable[MemberLocation]
     removed = []
     for name, folder in _find_moved_members(config, members):
         request_node_removal(Path(config.base, RUN_NAME), name)
-        # On a timeout, the next invitation tries again to remove the member.
+        # If removing the member times out, the next invitation tries again.
         with trio.move_on_after(MEMBER_EXIT_TIMEOUT_S):
             while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock
                 await trio.sleep(_POLL_S)
@@ -279,7 +280,8 @@ def _delete_member_files(config: Config, name: str, folder: Path) -> None:
         newer_state.FILE,
     ):
         (folder / file).unlink(missing_ok=True)
-    for part in ("store", "journal"):  # the journal goes last, because a retry reads the incarnation id from it
+    # Delete the journal last, because a retry reads from it the id of this member instance (incarnation).
+    for part in ("store", "journal"):
         shutil.rmtree(folder / part, ignore_errors=True)
     with suppress(OSError):  # keep the folder if it is not empty, or is a mount point
         folder.rmdir()

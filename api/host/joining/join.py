@@ -91,7 +91,8 @@ from cluster.work_folder import work_folder_if_running
 from metaraft.members.folders import read_folder_incarnation
 
 RETRY_TIMEOUT_S = 600.0
-"""How long a step of a join is retried. Another host may be joining at the same time, and members move one by one."""
+"""How long a step of joining a cluster is retried. A step may have to wait, because another host may be joining at the
+same time, and metadata members move to new hosts one by one."""
 
 _FILES_WRITTEN_BY_JOIN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
@@ -396,7 +397,7 @@ def _move_member(folder: Path, name: str, new_address: TcpAddress) -> None:
     assert isinstance(node, MemberConfig)
     if not config.path(f"{node.directory}.replacing").exists():
         member = next(member for member in _read_members(config) if member.name == name)
-        # A host that has lost its folder returns at the address that its member had.
+        # A host that has lost its cluster folder rejoins at the address that its metadata member had before.
         if member.address == new_address and read_folder_incarnation(config.path(node.directory)):
             return
         if str(member.address) != node.listen:

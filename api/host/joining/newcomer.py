@@ -1,8 +1,9 @@
 """Makes a host of `trilith autojoin` part of the cluster: it creates the cluster, or joins through any host that
 invites it.
 
-New hosts join one at a time, because two inviting hosts could hand out the same names and the same member. A new host
-first announces that it is joining, and then checks that no other new host has announced the same.
+New hosts join one at a time, because two inviting hosts could assign the same node names, or move the same metadata
+member, to different new hosts. A new host first announces that it is joining, and then checks that no other new host
+has announced the same.
 """
 
 from collections.abc import Callable, Iterator

@@ -159,7 +159,7 @@ def other_host_addresses(config: Config) -> set[str]:
     return {*map(host_of_disk, disks)} - {"", own_host_address(config)}
 
 
-def check_public_access(config: Config, access: PublicAccess) -> None:
+def check_options_for_remote_clients(config: Config, access: PublicAccess) -> None:
     """Check that this host can serve remote clients with the URL and certificate in `access`.
 
     Raises Refused (BadConfig, BadKeys, BadName) otherwise.
@@ -191,7 +191,7 @@ def check_public_access(config: Config, access: PublicAccess) -> None:
 def open_cluster_to_remote_clients(config: Config, access: PublicAccess) -> Config:
     """Start serving clients on other machines, on this host and on the hosts that join. Returns the new configuration.
 
-    Call `check_public_access` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
+    Call `check_options_for_remote_clients` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
     Unavailable if the metadata cannot be reached.
     """
     host, warning = own_host_address(config), plain_http_warning(config)

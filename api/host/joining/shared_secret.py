@@ -23,7 +23,7 @@ from cluster.input_files import read_text
 from cluster.ports import INVITATION_PORT
 
 SECRET_LENGTH_MIN = 32
-"""The minimum length of a secret, in characters."""
+"""The minimum length, in characters, of the shared secret with which hosts join a cluster."""
 
 _VALID_FROM, _VALID_UNTIL = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """The certificate's period of validity. A host checks only the certificate's hash, and ignores these dates."""

@@ -169,7 +169,8 @@ def _packed_or_trashed_replicas(folder: layout.Layout) -> Iterator[tuple[State, 
 
 
 class _ChunkIdsByPrefix:
-    """Sorts chunk ids into one temporary file for each state and first byte."""
+    """Sorts chunk ids into temporary files, one for each combination of a chunk's state and the first byte of its
+    id."""
 
     def __init__(self, work: Path, replicas: Iterable[tuple[State, ChunkName]]) -> None:
         self._work = work

@@ -39,9 +39,9 @@ _TIME_FORMAT = "%Y-%m-%d %H:%M:%S UTC"
 def choose_metadata_sources(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
     """Return the metadata sources with the `wanted` cluster id or path, or else the sources of the newest cluster.
 
-    Clusters that were restored from each other share disk ids, and the later cluster has the higher revisions. Raises
-    Refused (NothingFound, OtherCluster, TwoHistories) if there is no source or the sources conflict, and Corrupt
-    (NoMetadata) if none is usable.
+    The disks cannot identify the cluster, because a restored cluster shares disk ids with its original. The later
+    cluster has the higher revisions. Raises Refused (NothingFound, OtherCluster, TwoHistories) if there is no source or
+    the sources conflict, and Corrupt (NoMetadata) if none is usable.
     """
     usable = [one for one in found.sources if one.start is not None]
     if not found.sources:
@@ -85,7 +85,8 @@ def choose_metadata_sources(found: SurvivingFiles, wanted: str | None) -> list[M
 
 
 def _exclude_diverged_sources(sources: list[MetadataSource]) -> list[MetadataSource]:
-    """Return the sources that share the majority's history, and mark the other sources as forks.
+    """Return the metadata sources that share the majority's history, and mark the other sources as forks (copies whose
+    history has diverged).
 
     Raft terms and timestamps are ignored, because a fork may have the higher term and the later time.
     """
@@ -105,11 +106,11 @@ def _exclude_diverged_sources(sources: list[MetadataSource]) -> list[MetadataSou
 
 
 def _mirror_has_more_lost_changes(other: MetadataSource, wanted: MetadataSource) -> bool:
-    """Return whether two metadata mirrors both have changes that their members have lost, and the mirror `other` has
-    more of the same changes than `wanted`.
+    """Return whether two mirrors (backup copies of the metadata database) both have changes that their members have
+    lost, and the mirror `other` has more of the same changes than `wanted`.
 
-    A follower's mirror may end a moment before the leader's. Members that were rolled back reuse the same terms and
-    indexes, so the log entries themselves are compared.
+    A follower's mirror may end a moment before the leader's. Members that were rolled back reuse the same Raft terms
+    and indexes, so the log entries themselves are compared.
     """
     both = other, wanted
     if other.end <= wanted.end or not all(
@@ -121,7 +122,7 @@ def _mirror_has_more_lost_changes(other: MetadataSource, wanted: MetadataSource)
 
 
 def _sources_if_all_damaged(found: SurvivingFiles, wanted: str | None) -> list[MetadataSource]:
-    """Return the sources of one cluster if none of their databases can be opened, and otherwise an empty list.
+    """Return the metadata sources of one cluster if none of their databases can be opened, and otherwise an empty list.
 
     That cluster is the `wanted` cluster, or else the cluster that owns the disks.
     """
@@ -148,7 +149,8 @@ def server_folder_arguments(found: SurvivingFiles) -> tuple[str, ...]:
 
 
 def choose_saved_host_config(found: SurvivingFiles, cluster_id: str) -> tuple[bytes, HostConfigBackup | None]:
-    """Return the newest saved configuration of this host, or else of any host, both packed and unpacked."""
+    """Return the newest saved configuration of this host, or else of any host, both in its stored (packed) form and
+    unpacked."""
     setups = [*found.saved_host_configs(cluster_id)]
     own = (pair for pair in setups if not pair[1].host or is_this_host(pair[1].host))
     return next(own, setups[0] if setups else (b"", None))
@@ -211,7 +213,7 @@ def options_like_old_host(
 
     def listen(text: str) -> tuple[str, int]:
         where, port = parse_listen_address(text)
-        # Use loopback until the port has a certificate again.
+        # Listen only on the loopback address until the port has a TLS certificate again.
         if not is_loopback(where) and not apis[0].insecure_listen:
             return ClusterOptions.listen, port
         return (where if is_this_host(where) else host or ClusterOptions.listen), port

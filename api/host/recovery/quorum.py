@@ -20,7 +20,7 @@ from metaraft.protocol.addresses import config_with_membership, dial_address, lo
 from metaraft.storage.member_folder import initial_membership
 
 _CONNECT_TIMEOUT_S = 5.0
-"""Timeout of a connection to a member."""
+"""How long a connection to a metadata member may take."""
 
 
 @dataclass(frozen=True)
@@ -76,5 +76,6 @@ def _node_belongs_to_cluster(cluster_id: str, endpoint: Address) -> bool | None:
             issuer = x509.load_der_x509_certificate(tls.getpeercert(binary_form=True) or b"").issuer.rfc4514_string()
     except (OSError, ValueError):
         return None
-    # A CA supplied by the operator does not name the cluster, so assume a match.
+    # A CA supplied by the operator does not include the cluster id in its name, so assume that the node belongs to this
+    # cluster.
     return cluster_id in issuer or CA_NAME_PREFIX not in issuer

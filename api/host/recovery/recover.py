@@ -257,7 +257,7 @@ def _finished_recovery_plan(folder: Path, options: RecoveryOptions) -> steps.Rec
 def _begin_recovery(folder: Path, options: RecoveryOptions, review: ReviewCallbacks) -> steps.RecoveryPlan:
     """Start a new recovery: show what can be recovered, ask for confirmation, and create the cluster.
 
-    With `options.plan`, return after showing the findings.
+    With `options.plan`, return after showing what can be recovered.
     """
     steps.clear_work_folder(folder)
     found = find_disks(folder, map(Path, options.disks))

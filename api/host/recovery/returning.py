@@ -18,8 +18,8 @@ from metaraft.storage.database import ORIGIN_INDEX
 
 
 def is_disk_of_old_cluster(disk: FolderFormat, restored: RestoreRecord | None) -> bool:
-    """Return whether a disk belonged to the old cluster, even if another recovery of that cluster has adopted the disk
-    since."""
+    """Return whether a disk belonged to the cluster as it was before the recovery, even if another recovery of that
+    cluster has adopted the disk since."""
     return restored is not None and bool(
         disk.cluster_id == restored.snapshot.cluster_id or restored.find_disk(disk.disk_id)
     )
@@ -59,6 +59,7 @@ def _describe_changes(sources: Sequence[MetadataSource], after: LogPosition, rev
     counted = [(one.summarize_changes_after_position(after), one.end) for one in sources if one.end > after]
     known = max((end for changes, end in counted if changes.is_complete), default=after)
     if any(one.start and one.start > known and one.revision > revision for one in sources):
-        return "changes"  # the changes cannot be counted, because they are in a database but in no log
+        # The changes cannot be counted, because they are only in a member's database, not in any Raft log.
+        return "changes"
     number, names, _ = max((changes for changes, _ in counted), default=ChangeSummary(0, [], is_complete=True))
     return f"{plural(number, 'change')} ({', '.join(names)}{', ...' * (number > len(names))})" if number else ""

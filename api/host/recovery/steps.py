@@ -112,7 +112,8 @@ def run_recovery_steps(folder: Path, plan: RecoveryPlan) -> Config:
     if setup is not None:
         _restore_tls_settings(folder, setup)
     for disk in plan.disks:
-        with suppress_refused("NoDisk"):  # skip a disk that has failed since; the status shows it as missing
+        # Skip a disk that has failed in the meantime; the cluster status shows it as missing.
+        with suppress_refused("NoDisk"):
             adopt_disk(load(folder / FILE_NAME), Path(disk))
     if (work / LOSSES_FILE).exists():
         Path(plan.aside).mkdir(mode=0o700, exist_ok=True)

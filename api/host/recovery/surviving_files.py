@@ -28,7 +28,7 @@ from metaraft.recovery.sources import MetadataSource, examine_source
 from metaraft.rows.lmdb import DATA_FILE
 
 _SET_ASIDE_PATTERNS = (
-    # Old stop requests would apply to new nodes with the same names.
+    # Leftover requests to stop the old cluster's nodes would also stop new nodes with the same names.
     *(f"{RUN_NAME}/*{STOP_SUFFIX}*", f"{RUN_NAME}/*{END_SUFFIX}"),
     *("tls", "*.replacing", COPY_FILE, *(one.name for one in HOST_FILES if one.is_set_aside)),
 )
@@ -61,8 +61,8 @@ class SurvivingFiles:
             *(one.read_packed_setup() for one in newest_first),
         ]
         found = [(one, setup) for one in packed if (setup := decode_host_config_backup(one))]
-        # Sort configurations with an unfinished takeover last: a drive that missed the end of the takeover must not
-        # cause a second import.
+        # Sort configurations with an unfinished takeover of MinIO's data last: a drive that missed the end of the
+        # takeover must not cause a second import.
         yield from sorted(
             found,
             key=lambda pair: (pair[1].config.cluster_id != cluster_id, pair[1].config.is_minio_takeover_unfinished),

@@ -229,8 +229,8 @@ class ObjectKeyExporter:
     def _prepare_version_removal(self, copy: Version, stores: WorkerClients) -> None:
         """Prepare a version at the target for removal, by lifting its legal hold.
 
-        Raises Refused (OnlyCopy) if no import can have copied the version, and Refused (ObjectLocked) if the hold
-        cannot be lifted.
+        Raises Refused (OnlyCopy) if the target may have the only copy of the version because no import can have copied
+        it, and Refused (ObjectLocked) if the hold cannot be lifted.
         """
         path, which = s3_path(self.bucket, copy.key), self._version_query(copy)
         try:

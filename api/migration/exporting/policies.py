@@ -331,8 +331,8 @@ class _PolicyTranslator:
             if all(ACTIONS[one] == "object" for one in some):
                 more = []
             yield _make_statement("Deny", some, patterns + more, conditions)
-            # MinIO authorizes a request for a version with the action for the object, so that action must be denied
-            # too.
+            # MinIO authorizes a request for a specific version with the policy action for the unversioned object, so
+            # that action must be denied too.
             hidden = {old for old, new in VERSION_ACTIONS.items() if new in some and old not in some}
             versioned = [one for one in patterns if self._matches_versioned_bucket(one)]
             whole = hidden & ({"s3:ListBucket", "s3:DeleteObject"} if self._is_anonymous else {"s3:ListBucket"})
@@ -357,9 +357,9 @@ class _PolicyTranslator:
                     one if isinstance(one, str) else json.dumps(one)
                     for one in (given if isinstance(given, list) else [given])
                 ]
-                # If a request lacks a condition value, one store compares against the empty string, and the other
-                # treats the value as absent. So a pattern that matches the empty string is kept only if that difference
-                # cannot allow more.
+                # If a request lacks the value of a policy condition key, one of Trilith and MinIO compares against the
+                # empty string, and the other treats the value as absent. So a pattern that matches the empty string is
+                # exported only if that difference cannot grant additional access.
                 is_safe = key.startswith("s3:") and (statement["Effect"] == "Allow") != ("Not" in operator)
                 is_unsure = not is_safe and any(not one.strip("*") for one in values)
                 if (

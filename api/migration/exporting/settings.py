@@ -66,7 +66,8 @@ class BucketSettingsExporter(SettingsCopier):
         self.has_lock = LOCK in self._wanted.documents
         """Whether the bucket has object lock in this cluster."""
         if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (PUBLIC_ACCESS_BLOCK, "requestPayment")}:
-            # Skip the bucket policy, because a setting that could not be read may be what blocks public access.
+            # Do not export the bucket policy, because a setting that could not be read may be the one that blocks
+            # public access.
             self._wanted.documents.pop("policy", None)
         policy = self._wanted.documents.get("policy", b"").decode()
         self.denies_users = bool(policy) and bucket_policy_denies_users(policy, bucket)

@@ -63,7 +63,7 @@ class MinioUserSync:
         ]
 
     def changed_items(self) -> list[tuple[str, str]]:
-        """Return the kind and name of each item that is missing or different in MinIO."""
+        """Return the kind and name of each user, group, policy or access key that is missing or different in MinIO."""
         current = _comparable_iam_items(self._current)
         return [one for one, value in _comparable_iam_items(self._wanted).items() if current.get(one) != value]
 

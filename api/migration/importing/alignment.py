@@ -48,13 +48,12 @@ def lost_features_record_id(copy: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class VersionDifference:
-    """What an import must do for a key: first store `missing`, then delete `stale`.
+    """What an import must do for a key: first store the versions in `missing`, then delete those in `stale`.
 
-    * `stale` lists earlier copies of versions that the source has deleted, or now has at another position.
-    * `foreign` lists the versions that the import did not create.
-    * `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be stored.
-    * `found` lists the copies that are not yet in the import record, as pairs of the copy's and the source's record
-      ids.
+    `stale` lists earlier copies of versions that the source has deleted, or that have another position in the source's
+    version order. `foreign` lists the versions that the import did not create. `conflict` means that the missing
+    versions would replace or hide a foreign version, so nothing may be stored. `found` lists the copies that are not
+    yet in the import record, as pairs of the copy's and the source's record ids.
     """
 
     missing: Versions = ()

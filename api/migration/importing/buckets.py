@@ -158,7 +158,8 @@ class Import:
     def __post_init__(self) -> None:
         self._settings = SettingsCopier(self.source, self.target, self.record)
         self._results_by_bucket: dict[str, _BucketResults] = {}
-        self._unresolved_keys: set[str] = set()  # failed or conflicting keys in the batch that is being moved
+        # The failed or conflicting keys in the batch that is being copied and then removed from the source.
+        self._unresolved_keys: set[str] = set()
         self.completed_passes = 0
         """How many times the import has gone through all its buckets."""
 

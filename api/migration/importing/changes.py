@@ -102,9 +102,10 @@ class StreamPosition:
         self._arrivals: deque[float] = deque(maxlen=BACKLOG_MAX)
 
     def record_keepalive(self, now_s: float) -> None:
-        """Record a keepalive space, which MinIO sends while it has no messages.
+        """Record a space character, which MinIO sends as a keepalive while it has no messages.
 
-        The space may have been delayed in a buffer, so only the next space proves that no message was sent in between.
+        The character may have been delayed in a buffer, so only the next keepalive proves that no message was sent in
+        between.
         """
         if now_s - self._idle_s >= 0.25:
             self.complete_s = max(self.complete_s, self._idle_s - _REORDERING_MAX_S)

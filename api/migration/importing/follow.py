@@ -24,8 +24,8 @@ _FINDINGS_MAX = 20
 
 
 def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], say: Callable[[str], None]) -> None:
-    """Import `buckets` (by default all) repeatedly, until Ctrl-C. Raises the refusals for which `is_fatal_for_import`
-    is true."""
+    """Import `buckets` (by default all) repeatedly, until Ctrl-C. Raises any Refused error for which
+    `is_fatal_for_import` is true."""
     report, printed_s, changed_s = passes.report, -_STATUS_INTERVAL_S, -_STATUS_INTERVAL_S
     seen: set[str] = set()
     printed_findings: list[str] = []

@@ -160,8 +160,8 @@ class Inventory(TemporaryDatabase):
                 f"{self.bucket}: older versions, if any, cannot be copied, because the source refuses to list them"
             )
         if self.hides_versions and state:
-            # Leave versioning off in this cluster. Otherwise, deleting a copy would bring back the copy that it
-            # replaced.
+            # Leave versioning off for the bucket in this cluster. Otherwise, deleting an imported object would bring
+            # back the earlier imported object that it replaced.
             self.notes.append(
                 f"{self.bucket}: versioning: it is {state} at the source; enable it in this cluster after the migration"
             )
@@ -234,14 +234,15 @@ class Inventory(TemporaryDatabase):
                         "BadAnswer", "MinIO's admin call inspect-data did not return the keys that MinIO lists"
                     )
                 for key in sorted(filter(self.is_key_hidden_by_minio, stored)):
-                    # MinIO never lists a hidden key whose last path segment is a prefix of `xl.meta`, whatever prefix
-                    # is requested.
+                    # MinIO hides some stored keys from its listings. If the last path segment of such a key is a prefix
+                    # of `xl.meta`, MinIO never lists it, whatever prefix is requested.
                     if not self._add_key(client, key) and KEY_FILE.startswith(key.rpartition("/")[2] or "/"):
                         self.damaged.add(f"{self.bucket}/{key}", "MinIO does not list the versions of this deleted key")
         except TrilithError as error:
             if not _is_error_response(error):
                 raise
-            # MinIO's `fs` layout has neither the `inspect-data` call nor hidden keys.
+            # A MinIO server with the `fs` storage layout has neither the admin call `inspect-data` nor keys that its
+            # listings hide.
             if http_status_of(error) != "501":
                 self.hides_versions = self.is_partial = True
                 self.notes.append(

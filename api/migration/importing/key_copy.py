@@ -220,7 +220,8 @@ class KeyCopier:
         for version, original in originals.items():
             source, recorded = source_record_id(version), ""
             before = misplaced.get(version.version_id)
-            # Delete a misplaced copy before writing it again, unless it is a null version that the write overwrites.
+            # Delete a copy that is at the wrong position in the key's version order before writing it again, unless it
+            # is a null version that the write overwrites.
             if before and (before.version_id != NULL or has_original_id_and_date(version, before)):
                 # Test that the source still serves the version before deleting its copy.
                 with suppress_refused("VersionIdTaken"):
@@ -232,8 +233,8 @@ class KeyCopier:
                 and not difference.foreign
                 and (record_id := copy_record_id(original.version_id, version.etag)) not in copies
             ):
-                # Record the copy before writing it. After a crash, an unrecorded copy would be mistaken for a client's
-                # object once its original changes.
+                # Add the copy to the import record before writing it. After a crash, an unrecorded copy would be
+                # mistaken for an object that a client wrote, once its original changes at the source.
                 self.record.add(bucket, version.key, [(recorded := record_id, source)])
             try:
                 copied = self._transfer_version(version, original, condition, stores)
@@ -308,8 +309,8 @@ class KeyCopier:
         copies: Mapping[str, str],
         stores: WorkerClients,
     ) -> None:
-        """Delete or count the copies whose originals were deleted or copied again. `listed` contains the version ids at
-        the source.
+        """Delete or count the copies whose originals were deleted at the source, or have been copied again. `listed`
+        contains the version ids in the source's listing.
 
         Raises Corrupt (BadListing) if an original exists but is not listed.
         """

@@ -100,7 +100,7 @@ def _encryption_headers(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _uncopyable_features(headers: Mapping[str, str]) -> Iterator[str]:
-    """Yield a description of each feature in an object's headers that cannot be copied."""
+    """Yield a description of each feature in an object's headers that the import cannot copy."""
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
     if any(name.startswith(MINIO_METADATA_PREFIX) for name in headers):

@@ -26,7 +26,7 @@ _RATE_WINDOW_S = 30.0
 def add_kms_advice(message: str) -> str:
     """Return an error message, with additional advice if it suggests `trilith kms add`.
 
-    By default only root may use a new named key, so other users could not read the objects.
+    By default only root may use an encryption key that this command creates, so other users could not read the objects.
     """
     more = "; add `--for '*'` so that all users may use the key, as in MinIO" if "trilith kms add" in message else ""
     return message + more

@@ -282,15 +282,16 @@ def read_capacity(access: ConnectionSettings) -> RoomFacts | None:
     """Return this cluster's free space, redundancy settings and feature level. Return None if the access key may not
     read the status, or if the cluster runs an earlier release."""
     try:
-        with S3Client(access, region="") as target:  # an empty region selects the admin API
+        # An empty region makes the server treat the requests as calls to the MinIO-compatible admin API.
+        with S3Client(access, region="") as target:
             return decode(target.call("GET", "/minio/admin/v3/info"), _ServerInfo).trilith
     except (Refused, Corrupt):
         return None
 
 
 def describe_space_shortage(target: S3Client, capacity: RoomFacts | None, buckets: list[BucketSizes]) -> str:
-    """Return an explanation if the versions exceed the cluster's free space or a quota, and otherwise an empty
-    string."""
+    """Return an explanation if the object versions to import exceed the cluster's free space or a quota, and otherwise
+    an empty string."""
     needed = 0
     with target.rest_client() as client:
         for sizes in (each for each in buckets if each.objects):

@@ -262,8 +262,8 @@ class SettingsCopier:
             return _NOT_OVERWRITTEN_MESSAGE
         if _can_make_objects_public(bucket, name, document, current) and (key := find_non_imported_key()) is not None:
             return _public_exposure_warning(key)
-        # Lifecycle rules that an import has already set are always updated, because the source may have changed them to
-        # delete less.
+        # Lifecycle rules that an import has already set are always updated, because the source's rules may have been
+        # changed to delete less.
         if name == "lifecycle" and not current and (key := find_non_imported_key()) is not None:
             return (
                 f"the rules could delete objects that were not imported, such as {key!r}; if that is acceptable, "
@@ -273,8 +273,8 @@ class SettingsCopier:
             self._target.send_bytes("PUT", s3_path(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
-                # Remember the refusal, except for settings that may be accepted later, once the notification target,
-                # encryption key or user that they refer to exists.
+                # Remember that this cluster refused the bucket setting, unless it may be accepted later, once the
+                # notification target, encryption key or user that it refers to exists.
                 if name not in ("notification", "encryption", "policy"):
                     self._refused[bucket, name] = document, server_reason_of(error)
                 raise
@@ -285,7 +285,8 @@ class SettingsCopier:
                 failed or f"their transitions were left out: {server_reason_of(error)}",
             )
             return self._refused[bucket, name][1]
-        # Record the wanted value first, because a policy may deny reading the setting back.
+        # Record the setting's intended value before storing it, because a bucket policy may deny reading the setting
+        # back.
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_setting_value(bucket, name)))
         return ""

@@ -359,7 +359,8 @@ class Transfer:
             for earlier in (source, f"{source} in ranges"):
                 self._abort_upload(earlier)
             source += f" {suffix}"
-        # A separate record id, so that a later run never resumes this upload with the source's part boundaries.
+        # Record this upload under a separate id, so that a later import never resumes it with the source's part
+        # boundaries.
         in_ranges = source + " in ranges"
         ranges = self._split_into_ranges()
         # A single-part object that is too large for one PUT to this cluster.

@@ -298,7 +298,7 @@ def _create_cluster(spec: HostSpec, key: Credentials, found: FolderSet, **fields
         raise Refused(
             "FolderNotEmpty", f"the folders contain data of a cluster, but none of them has its {FILE_NAME}. {advice}"
         )
-    if "takeover" not in fields:  # check again for MinIO's data, in case a slow drive was missed
+    if "takeover" not in fields:  # check again for MinIO's data, in case a drive responded too slowly the first time
         refuse_minio_data(folders)
     fields.setdefault("limits", settings.initial_limits(len(folders)))
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)

@@ -89,7 +89,7 @@ class BackgroundProcess:
 
     async def wait(self, started: StartedProcess) -> ProcessResult:
         """Wait until the process has exited, and return its result. Cancellation does not stop the process."""
-        # Polls files that another process writes.
+        # This has to poll, because another process writes the files.
         while (ended := await trio.to_thread.run_sync(self.read_result, started)) is None:  # noqa: ASYNC110
             await trio.sleep(POLL_S)
         return ended

@@ -139,7 +139,8 @@ CHECK_EXITS: dict[CheckState, int] = {
 
 
 class ListedSchedule(msgspec.Struct, frozen=True):
-    """A schedule of full backups. `state` is waiting, running, failed or paused. Without `keep`, all runs are kept."""
+    """A schedule of full backups. `state` is waiting, running, failed or paused. Without `keep`, the backups of all
+    runs are kept."""
 
     destination: str
     every_s: int

@@ -52,7 +52,8 @@ _COUNTS = re.compile(r"(?<!\S)(at least |[\d,]+ \w+( daemons?| chunks?| buckets?
 
 
 class SentAlert(msgspec.Struct, frozen=True, array_like=True):
-    """The last alert that was sent for a problem. `finding` is None if that alert reported the end of the problem."""
+    """The last alert that was sent for a problem. `finding` is the problem's entry in the status report, or None if
+    that alert reported the end of the problem."""
 
     at_ms: int
     finding: Finding | None
@@ -81,7 +82,8 @@ class AlertChanges:
 def problem_id(finding: Finding) -> str:
     """Return an id for a problem that is the same on all hosts and stays the same over time.
 
-    The id is a hash of the finding's `cause`, or else of the first clause of its text without the counts.
+    The id is a hash of the `cause` of the problem's status entry, or else of the first clause of that entry's text
+    without the counts.
     """
     clause = _COUNTS.sub("", _DETAILS.sub("", finding.text))
     return hashlib.sha256((finding.cause or f"{finding.subject} {clause}").encode()).hexdigest()[:12]
@@ -93,7 +95,7 @@ class AlertLedger:
     def __init__(self, name: str, entries: dict[str, SentAlert]) -> None:
         self.own = PublishedAlerts(entries)
         self._name = name
-        # When each problem was first seen, by problem id and required duration.
+        # When each problem was first seen, by problem id and by how long the problem must last before an alert is sent.
         self._since: dict[tuple[str, float], float] = {}
         # Alerts that are due but not yet sent. They are kept even if their problem ends while the webhook is down.
         self._due: dict[str, Finding] = {}

@@ -15,8 +15,8 @@ CONTENT_CHARACTERS_MAX = 2000
 """The maximum length of a message in Discord."""
 
 _MARKUP = re.compile(r"[@<\]]")
-"""The characters that create mentions and links in chat services. They are escaped, because a finding may quote an
-object key."""
+"""The characters that create mentions and links in chat services. They are escaped, because the text of an alert may
+quote an object key."""
 
 
 async def post_alert(config: Config, state: str, news: AlertChanges) -> None:

@@ -87,7 +87,7 @@ class ApiGateway:
         return await self.zips.plan_download(_with_session_key(request, request.path, key))
 
     async def download_zip(self, request: Request, key: SessionKey) -> Response:
-        """Stream the zip file for a ticket from `plan_zip_download`."""
+        """Stream the zip file for a download ticket that `plan_zip_download` has issued."""
         return await self.zips.download(_with_session_key(request, request.path, key))
 
     async def forward_to_operator_api(self, request: Request, path: bytes, key: SessionKey) -> Response:

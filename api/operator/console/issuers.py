@@ -79,8 +79,8 @@ class BeginSignInBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class FinishSignInBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that finishes a sign-in: the encrypted attempt from `begin`, and the parameters of the
-    issuer's redirect."""
+    """The body of a request that finishes a sign-in: the encrypted state of the sign-in attempt from `begin`, and the
+    parameters of the OpenID Connect issuer's redirect."""
 
     attempt: str
     state: str
@@ -125,8 +125,8 @@ class IssuerSignIn:
         return json_response(200, {"issuers": found})
 
     async def begin(self, request: Request) -> Response:
-        """Start a sign-in. Return the issuer's authorization URL, and the encrypted attempt that the browser must send
-        to `finish`.
+        """Start a sign-in. Return the issuer's authorization URL, and the encrypted state of this sign-in attempt,
+        which the browser must send to `finish`.
 
         Raises Refused (MalformedJSON, SignInFailed) for an invalid request, and Unavailable if the issuer cannot be
         reached.
@@ -168,7 +168,7 @@ class IssuerSignIn:
         attempt = self._decrypt_sign_in_attempt(given)
         config = self._issuer_config(attempt.issuer)
         found = await self._cached_discovery_document(config)
-        # Prevents mix-up attacks (RFC 9207).
+        # Prevents mix-up attacks, in which one issuer's response is passed off as another's (RFC 9207).
         if given.iss is not None and not matches_issuer(config, found.issuer, given.iss):
             raise _sign_in_error(
                 f"the sign-in response did not come from the identity provider {config.issuer}; try again"

@@ -132,7 +132,7 @@ class PresignedLinks:
         origin, relayed = given.origin, f"http://{SIGNED_HOST}"
         if origin is None and (self._url or self._is_direct_connection(request)):
             origin = self.origin(request)
-        if given.method != "GET":  # the console's relay supports only GET
+        if given.method != "GET":  # only GET requests can be relayed through the console
             origin = origin or self.origin(request)
         access = ConnectionSettings(origin or relayed, key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)

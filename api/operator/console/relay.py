@@ -15,7 +15,8 @@ from cluster.errors import Refused
 RELAY_PATH = "/console/objects"
 
 SIGNED_HOST = "localhost"
-"""The fixed host name that relayed links are signed for, because a proxy may change the real Host header."""
+"""The fixed host name in the signatures of the presigned object links that the console relays. It is fixed because a
+proxy may change the real Host header."""
 
 _TEXT = "text/plain; charset=utf-8"
 _PDF = "application/pdf"

@@ -278,8 +278,8 @@ class Sessions:
 
 
 def _sign_out_command(session: Session) -> SignOut:
-    """Return the metadata command that signs a session out. Its hashes use only session fields that exist in every
-    release."""
+    """Return the metadata command that signs a session out. The hashes in the command are computed only from session
+    fields that exist in every release."""
     owner = (session.parent, session.role_id, session.name)
     hashes = (blake3(msgspec.json.encode(one)).digest(ID_BYTES) for one in (owner, (session.secret, session.issued_s)))
     return SignOut(next(hashes), next(hashes), session.expires_s)

@@ -171,8 +171,8 @@ async def _read_replication(site: TargetCluster, name: str) -> Fields:
             tags=rule.route.tags,
             existing=rule.route.existing,
             deletes=rule.route.markers,
-            # If a user who is not an administrator saved the rule, the stored route excludes SSE-KMS objects,
-            # regardless of the rule.
+            # If a user who is not an administrator saved the rule, its stored form excludes SSE-KMS objects, whatever
+            # the rule itself says.
             kms=rule.route.kms and (rule.status != "Enabled" or rule.route in stored.routes),
             storage_class=rule.route.storage_class,
             kms_key=rule.route.kms_key,

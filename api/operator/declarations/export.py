@@ -35,9 +35,10 @@ async def export_cluster_declaration(site: TargetCluster, *, with_secrets: bool 
 
 
 def _undeclarable_resource_warnings(declaration: Declaration) -> list[str]:
-    """Return a warning for each named key and storage class that the declaration uses.
+    """Return a warning for each named encryption key and storage class that the declaration uses.
 
-    A file cannot declare them, because they depend on the key service or the disks of a site.
+    A declaration file cannot declare them, because they depend on the key service or the disks of the individual
+    cluster.
     """
     buckets = declaration.bucket.values()
     rules = [rule for bucket in buckets for rule in bucket.lifecycle or ()]

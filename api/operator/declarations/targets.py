@@ -1,4 +1,4 @@
-"""Reads and writes the `[target.NAME]` tables."""
+"""Reads and writes the `[target.NAME]` tables of a declaration file."""
 
 from api.core.events.notifications.definitions import display_url
 from api.core.events.notifications.schema import NewTarget, TargetChange

@@ -8,7 +8,7 @@ from api.runtime.server.connection_limits import Connections
 from cluster.installed import is_version_replaced
 
 BUSY_SHARE = 0.7
-"""The share of a core that each event loop must use before more processes start.
+"""The share of a CPU core that each API process's event loop must use before more API processes start.
 
 On a machine without spare CPU time, the event loops seldom reach this share.
 """

@@ -1,4 +1,5 @@
-"""Runs in the first API process: starts and stops the extra processes, and passes connections to them."""
+"""Runs in the first API process: starts and stops additional API processes as the load changes, and passes client
+connections to them."""
 
 import math
 import socket
@@ -51,10 +52,11 @@ from cluster.rpc.streams import Connection
 from cluster.tasks import cancel_after_unfrozen_time, open_unwrapping_nursery
 
 FAILURE_BACKOFF_S = 10.0
-"""The backoff before another process is started after one has failed. It grows linearly with consecutive failures."""
+"""The backoff before another extra API process is started after one has failed. It grows linearly with consecutive
+failures."""
 
 _SILENT_ROUNDS_MAX = 60
-"""The number of load measurement intervals (`ROUND_S`) without a report after which an extra process is killed.
+"""The number of load measurement intervals (`ROUND_S`) without a report after which an extra API process is killed.
 
 No intervals are counted while the whole host is paused.
 """
@@ -91,7 +93,8 @@ class _ExtraProcess:
 
     def try_pass_connections(self, arrivals: list[AcceptedConnection], *, is_public: bool) -> bool:
         """Pass connections to the extra process and close them in this one. Return False if it cannot accept them."""
-        # Counted even if passing the connections fails, so that the next ones go to other processes.
+        # The connections are counted even if passing them to this extra process fails, so that the next connections go
+        # to other processes.
         self.active += len(arrivals)
         if self.channel is None or self.report is None or (is_public and not self.report.has_public_certificate):
             return False
@@ -169,8 +172,8 @@ class ExtraProcessPool(trio.abc.AsyncResource):
     def _distribute_connections(self, arrivals: list[AcceptedConnection], is_public: bool) -> list[AcceptedConnection]:
         """Distribute new connections among the API processes, and return those that this process keeps.
 
-        Each message that passes connections wakes a process, so the batch size grows with the number of connections in
-        the current measurement interval.
+        Connections are passed in batches, because each message wakes a process. The batch size grows with the number of
+        connections in the current measurement interval.
         """
         kept: list[AcceptedConnection] = []
         while arrivals:

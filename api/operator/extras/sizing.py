@@ -17,7 +17,7 @@ ROUNDS_BEFORE_RETIRING = 30
 delay avoids restarts, each of which costs a second of CPU time."""
 
 PROCESS_BYTES = 96 * MIB
-"""The memory of an extra process without its buffers and caches (measured: 55 MiB)."""
+"""The memory that an additional API process needs without its buffers and caches (measured: 55 MiB)."""
 
 _BUDGET_BYTES_MIN = 512 * MIB
 """The minimum memory budget per process.
@@ -27,7 +27,7 @@ With this budget, the buffers of a process have their full size, so the first pr
 
 
 def processes_max(limits: Limits, budget_bytes: float) -> int:
-    """Return how many processes, including the first, the cores and the shared memory budget allow."""
+    """Return how many API processes, including the first, the CPU cores and the shared memory budget allow."""
     each = PROCESS_BYTES + max(_BUDGET_BYTES_MIN, 2 * memory_budget.transfer_memory_bytes_max(limits))
     by_memory = min((budget_bytes + PROCESS_BYTES) / each, machine.memory_bytes() / max(GIB, each))
     by_daemons = limits.rpc_connections_max / (2 * limits.chunk_connections_max)

@@ -12,7 +12,8 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.bucket_snapshots import ListSnapshotSummaries, SnapshotSummary
 
 LATE_S = 60
-"""The delay after which a scheduled snapshot counts as stuck. A new steward takes over within seconds."""
+"""The delay after which a scheduled snapshot counts as stuck. A failover of the steward (the process that runs
+background work) does not cause such a delay, because it takes only seconds."""
 
 _SNAPSHOTS: tuple[MetricDefinition[PastFacts], ...] = (
     ("trilith_snapshots", "Snapshots of all buckets.", lambda one: one.snapshots),

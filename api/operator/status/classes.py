@@ -40,7 +40,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     facts, statuses, others = survey.facts, survey.statuses, space.classes.values()
     try:
         total = (await survey.calls.read(GetUsage())).usage
-    except Refused:  # a leader of the first release supports neither total usage nor classes
+    # A metadata leader that runs Trilith's first release reports neither total usage nor storage classes.
+    except Refused:
         return
     standard = DefinedClass(
         StorageClass(STANDARD, Replicated(survey.config.copies)),

@@ -70,7 +70,8 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         and default not in used
         and not unsupported_coding_reason(default, space.disks)
     ):
-        # List the default scheme, so that its usable space is reported even if the server has no bucket yet.
+        # List the default erasure coding scheme, so that its usable space is reported even if the server has no bucket
+        # yet.
         used[default] = []
     for scheme, names in used.items():
         if reason := unsupported_coding_reason(scheme, space.disks):
@@ -123,7 +124,8 @@ async def read_erasure_schemes_in_use(survey: StatusInputs) -> dict[ErasureCoded
 
 
 async def read_redundancy_schemes_in_use(survey: StatusInputs) -> dict[Scheme, list[str]]:
-    """Return each scheme in use with the names of its buckets. The result is cached (`CACHE_S_PER_BUCKET`)."""
+    """Return each redundancy scheme in use with the names of its buckets. The result is cached
+    (`CACHE_S_PER_BUCKET`)."""
     fresh_until, names = survey.memory.schemes
     if trio.current_time() >= fresh_until:
         names = await storage_schemes_in_use(survey.calls)

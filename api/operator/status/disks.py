@@ -218,7 +218,8 @@ def _disks_added_since_full(survey: StatusInputs, full: ChunkdFacts, report: Sec
 
 
 def _failed_members_on_drive(survey: StatusInputs, disk: ChunkdFacts) -> list[str]:
-    """Return the members on the disk's drive that also reject writes. They prevent unmounting that drive."""
+    """Return the metadata members that are on the same drive as the disk and also reject writes. They prevent
+    unmounting that drive."""
     drives = {node.status.volume.drive for node in survey.daemons if node.name == disk.name and node.status}
     return [one.name for one in survey.members if one.refusal == "DriveReadOnly" and one.drive in drives]
 
@@ -251,7 +252,7 @@ def _folder_fault(config: Config, node: ChunkdConfig) -> str:
     if node.directory.startswith(f"{MISSING_FOLDER}/"):
         return "its folder hangs, or was not passed to `trilith server`"
     if not node.listen.startswith("unix:") and not os.path.exists(config.log_file(node.name)):
-        return ""  # the daemon may run in another container, with other mounts
+        return ""  # the daemon may run in another container, where other file systems are mounted
     folder = os.path.realpath(config.path(node.directory))
     try:
         os.listdir(folder)
@@ -265,7 +266,8 @@ def _folder_fault(config: Config, node: ChunkdConfig) -> str:
 def disk_shortage_finding(
     chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int
 ) -> tuple[Severity, str] | None:
-    """Return the severity and text of a finding if writes fail or get too few replicas for lack of disks, else None."""
+    """Return the severity and text of a status finding (an entry in the status report) if writes fail or get too few
+    replicas for lack of disks, else None."""
     scheme = Replicated(copies)
     up, needed = sum(chunkd.up for chunkd in chunkds), scheme.write_quorum
     if up < needed:

@@ -28,7 +28,8 @@ _EDGES: tuple[MetricDefinition[EdgeFacts], ...] = (
 
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
-    """Add a finding for each edge that sends no reports, and report the hit rate of the other edges."""
+    """Add an entry to the status report for each edge (a caching server) that sends no reports, and report the cache
+    hit rate of the other edges."""
     found = await read_edges(survey.calls)
     survey.facts.edges = edges = describe_edges(found)
     for edge, one in zip(found.edges, edges, strict=True):

@@ -1,4 +1,5 @@
-"""The status section for encryption: the named keys, and whether the cluster key is stored apart from the data."""
+"""The status section for encryption: the named keys (KMS keys), and whether the cluster key is stored apart from the
+data."""
 
 import time
 
@@ -33,7 +34,7 @@ _ENCRYPTION: tuple[MetricDefinition[EncryptionFacts], ...] = (
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Report the named keys, and those that this process cannot use."""
+    """Report the named encryption keys, and which of them this process cannot use."""
     found, file = await read_named_keys(survey.calls), survey.config.path(survey.config.identity.cluster_key)
     is_in_each_folder = is_work_folder(file.parent) and survey.config.is_server
     keys = [one.key for one in found if one.key is not None]

@@ -8,9 +8,10 @@ from api.runtime.http.counters import MetricDefinition
 from cluster.text import human_seconds, plural
 
 BEHIND_S = 900.0
-"""The time, in addition to `timings.horizon_s`, for which garbage must be overdue before collection is behind.
+"""How long garbage must be overdue, in addition to `timings.horizon_s`, before the status reports that garbage
+collection is behind.
 
-A restarted daemon deletes nothing for `horizon_s`, which needs no action by an administrator.
+A restarted daemon deletes nothing for `horizon_s`, and that delay needs no action by an administrator.
 """
 
 _OLDEST: MetricDefinition[int] = (

@@ -10,7 +10,8 @@ WARNING_S = 14 * 86400
 """How long before the drives are full the status starts to warn. This leaves time to buy a drive."""
 
 FORECAST_RATIO_MAX = 24
-"""The longest forecast that causes a warning, as a multiple of the measured time.
+"""The longest forecast of the time until the drives are full that causes a warning, as a multiple of the time over
+which the growth was measured.
 
 The limit keeps a single large upload from causing a warning.
 """

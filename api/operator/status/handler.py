@@ -1,8 +1,8 @@
 """`GET /status`: the state of the cluster as JSON, from the point of view of this API process.
 
 All members are queried concurrently and each reports its own state, so this works without a quorum and is not
-linearizable. Then all sections of the status, which the code calls subjects, are read concurrently. The worst finding
-decides the state.
+linearizable. Then all sections of the status, which the code calls subjects, are read concurrently. The most severe
+problem that any section reports decides the state.
 """
 
 from collections import Counter
@@ -121,13 +121,14 @@ METADATA_SECTIONS = {
 SUBJECTS = (*NODE_SECTIONS, *METADATA_SECTIONS)
 
 FINDINGS_MAX = 10
-"""The maximum number of findings per section and severity in the response. Additional findings are only counted."""
+"""The maximum number of findings (reported problems and advice) per section and severity in the status response.
+Additional findings are only counted."""
 
 _NOT_NULLABLE = {"crowded": "protection", "wrong_zones": "protection", "clock_unconfirmed_s": "lifecycle"} | {
     name: name for name in ("codings", "classes", "notifications", "edges")
 }
-"""The fields that are omitted while their section is unknown, because the command of release 0.1.0 rejects null
-there."""
+"""The fields that are omitted from the status while their section is unknown, because the `trilith` command of release
+0.1.0 rejects null there."""
 
 _SEVERITIES: tuple[Severity, ...] = get_args(Severity.__value__)
 _STATES = ("ok", "degraded", "unavailable")
@@ -202,7 +203,8 @@ class StatusReader:
     def can_skip_poll(self) -> bool:
         """Return whether the periodic status poll can be skipped, and sample the resource pressure.
 
-        The poll can be skipped if this host has joined, and no section is measuring how long a problem has lasted.
+        The poll can be skipped if this host has joined the cluster, and no status section is measuring how long a
+        problem has lasted.
         """
         self._nodes.workers.pressure = self._pressure.read()
         return not (self._is_timing or self._nodes.workers.joining)
@@ -357,7 +359,8 @@ async def _read_sections(
 
 
 def _add_findings_and_derive_state(facts: StatusFacts, findings: list[Finding]) -> None:
-    """Add the findings to `facts`, worst first, and derive the state, the reasons and the notes from them."""
+    """Add the findings (the entries of the status report) to `facts`, worst first, and derive the cluster's state, the
+    reasons and the notes from them."""
     for severity in _SEVERITIES:
         for subject, some in group_by(
             [one for one in findings if one.severity == severity], lambda one: one.subject

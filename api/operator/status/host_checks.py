@@ -33,9 +33,10 @@ class StatusHealthChecks:
         self._cached_problems: tuple[float, str | None] = float("-inf"), None
 
     async def why_cluster_is_not_ok(self) -> str | None:
-        """Return the cluster state and the names of the sections with problems, or None if the state is `ok`.
+        """Return the cluster state and the names of the status sections with problems, or None if the state is `ok`.
 
-        The findings themselves are omitted, because they may contain bucket names, and the request is unauthenticated.
+        The descriptions of the problems are omitted, because they may contain bucket names, and the request is
+        unauthenticated.
         """
         async with self._status_lock:
             if trio.current_time() > self._cached_problems[0] + CACHE_S:
@@ -53,9 +54,9 @@ class StatusHealthChecks:
     async def why_host_is_not_caught_up(self) -> str | None:
         """Return the reason why this host must not count as ready yet although it can serve, or None.
 
-        Kubernetes stops a pod when all others are ready. So one host stays unready until the cluster has recovered from
-        its absence. A host that has caught up once always passes, or else a later failure would take two hosts out of
-        service.
+        During a rolling restart, Kubernetes stops the next pod when all others are ready. So the restarted host stays
+        unready until the cluster has recovered from its absence. A host that has caught up once always passes, or else
+        a later failure would take two hosts out of service.
         """
         if self._status.has_recovered_since_start:
             return None

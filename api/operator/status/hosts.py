@@ -106,7 +106,8 @@ def _report_autojoin_hosts(survey: StatusInputs, report: SectionReport) -> None:
     if (error := survey.memory.listing_error) and report.is_work_failing_persistently("listing", age_s=0):
         report.add("degraded", f"this host cannot let other hosts join: {error}")
     listed, states = survey.memory.listed_hosts, {one.name: one.state for one in survey.facts.hosts}
-    if survey.space is None or states.keys().isdisjoint(listed):  # the cluster may use other names for the listed hosts
+    # The cluster may know the hosts in autojoin's list by other names.
+    if survey.space is None or states.keys().isdisjoint(listed):
         return
     removed = own_peer_check(survey.config).current_registry().revoked_hosts
     known = {*states, *removed, *(one.host for one in survey.facts.services)}

@@ -10,7 +10,8 @@ from cluster.text import plural
 from metaraft.protocol.model import SpaceInfo
 
 STALLED_S = 60
-"""The time without progress after which a job counts as stuck. A new steward takes over within seconds."""
+"""The time without progress after which a job counts as stuck. If the steward (the process that runs the job) fails,
+another one takes over within seconds."""
 
 _JOBS: tuple[MetricDefinition[list[JobFacts]], ...] = (
     ("trilith_jobs", "Running restores, clones and renames.", len),

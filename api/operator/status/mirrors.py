@@ -11,7 +11,7 @@ from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.messages import MirrorState, MirrorStatus
 
 REPAIRED_S = 7 * 86400.0
-"""How long the status reports that a member has repaired itself. This is longer than a holiday weekend."""
+"""How long the status reports that a metadata member has repaired itself. This is longer than a holiday weekend."""
 
 _CURRENT: tuple[MetricDefinition[MirrorStatus], ...] = (
     ("trilith_mirror_lag_seconds", "Age of the oldest change that the mirror may lack.", lambda one: one.behind_s),
@@ -72,7 +72,7 @@ def _report_mirror_faults(member: MemberFacts, mirror: MirrorStatus, report: Sec
 def _report_newer_metadata_on_drives(survey: StatusInputs, report: SectionReport) -> None:
     """Report that no space is being freed because a drive has, or may have, a newer state of the metadata.
 
-    The finding states the reason, and both ways to resolve it.
+    The status entry states the reason, and both ways to resolve it.
     """
     members = survey.facts.members
     for member in members:
@@ -96,7 +96,8 @@ def _report_newer_metadata_on_drives(survey: StatusInputs, report: SectionReport
             text,
             "disk",
             "list",
-            # Name the disk, so that this finding is merged into the finding about refilling that disk, if there is one.
+            # Name the disk, so that this status entry is merged into the entry about refilling that disk, if there is
+            # one.
             node=disks[0] if len(disks) == 1 else "",
             is_effect=True,
         )

@@ -11,7 +11,8 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.feeds import SubscriptionState
 
 LATE_S = 10
-"""The delivery delay from which a target gets its own finding. Delivery progress is stored once a second."""
+"""The delivery delay from which a notification target gets its own entry in the status report. Delivery progress is
+stored once a second."""
 
 _NOTIFICATIONS: tuple[MetricDefinition[NotificationFacts], ...] = (
     ("trilith_notification_lag_changes", "Changes that are not yet delivered to the target.", lambda one: one.lag),
@@ -28,7 +29,7 @@ _NOTIFICATIONS: tuple[MetricDefinition[NotificationFacts], ...] = (
 
 
 async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -> None:
-    """Report each target that is behind, and the totals over all targets."""
+    """Report each notification target whose deliveries are behind, and the totals over all targets."""
     found = group_subscriptions_by_target(await survey.read_once_per_poll(read_all_change_feeds))
     survey.facts.notifications = targets = [
         _sum_deliveries(name, delivery_states(found[name])) for name in sorted(found)

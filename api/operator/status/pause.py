@@ -5,7 +5,7 @@ from api.runtime.http.counters import MetricDefinition
 from metaraft.protocol.model import SpaceInfo
 
 SECTIONS_SILENT_WHILE_PAUSED = ("replication", "notifications", "bucket_snapshots", "rewrites")
-"""The sections that report no findings while the cluster is paused.
+"""The status sections that report nothing while the cluster is paused after a restore.
 
 Their work is suspended, and their stored errors are from before the restore.
 """
@@ -14,7 +14,8 @@ _PAUSED: MetricDefinition[bool] = ("trilith_paused", "Whether this restored clus
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Report that the cluster is paused, which is a problem only if a disk needs the space."""
+    """Report that the cluster is paused after a restore. A paused cluster deletes no files, which is a problem only if
+    a disk needs the space."""
     survey.facts.paused = space.paused
     report.add_metrics([_PAUSED], [space.paused])
     if not space.paused:

@@ -206,7 +206,8 @@ def assess_failure_tolerance(
     drives = cluster.failure_domains(lambda site: site.drive)
     host_harms, drive_harms = _unsurvivable_losses(cluster, hosts), _unsurvivable_losses(cluster, drives)
     survives_drive = not drive_harms.keys() - {""}
-    if "" in drives:  # a node has never reported its drive; losing that drive costs at most the node's host
+    # A node has never reported its drive; losing that drive is at worst like losing the node's whole host.
+    if "" in drives:
         survives_drive &= not host_harms
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:

@@ -6,7 +6,8 @@ from api.operator.status.report import SectionReport, StatusInputs, join_names
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
-    """Report proxies that are not trusted. The finding is only advice, because any client can send proxy headers."""
+    """Report proxies that are not trusted. This is reported only as advice, not as a problem, because any client can
+    send proxy headers."""
     trusted = survey.config.s3.trusted_proxies
     networks = [ip_network(one, strict=False) for one in trusted]
     seen = filter(None, survey.workers.unknown_proxies)

@@ -65,7 +65,7 @@ def report_repair(survey: StatusInputs, space: SpaceInfo, report: SectionReport)
             is_effect=True,
         )
     has_work = under_replicated is not None or (space.repair is not None and any(space.repair.draining.values()))
-    # List a backlog only if the number of replicas left is known.
+    # List a repair backlog only if the number of replicas left to create is known.
     if repair and repair.is_left_known and (repair.left or not has_work):
         rate = repair.bytes_per_s if repair.left else 0
         per_s = rate * repair.made / max(1, repair.made_bytes)
@@ -95,8 +95,8 @@ def _report_replica_scans(
 def repair_command(survey: StatusInputs, report: SectionReport) -> tuple[str, ...]:
     """Return the command that recreates missing replicas, or that adds a disk for them.
 
-    The command is empty if the steward is already repairing or is about to, or if the finding about a full or read-only
-    disk has the remedy.
+    The command is empty if the steward is already repairing or is about to, or if the status entry about a full or
+    read-only disk already says what to do.
     """
     if survey.space is not None and len(writable_disks(survey.space.disks, 0)) < survey.config.copies:
         return ("disk", "add", "NEW_FOLDER")

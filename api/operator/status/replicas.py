@@ -88,7 +88,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
                 advice = f"Keep {which}: a repair may succeed once {join_names(stuck)} can be written to"
             report.add("degraded", f"{text}. {advice}", "check")
     if under_replicated is not None:
-        # If a disk is down, the finding about that disk has the remedy.
+        # If a disk is down, the status entry about that disk already says what to do.
         are_disks_up = len(survey.serving_disks) == len(survey.daemons)
         has_remedy = are_disks_up and not (under_replicated.chunks is None and _awaits_replica_scan(survey, space))
         repair = repair_command(survey, report) if has_remedy else ()

@@ -1,4 +1,5 @@
-"""The input of each status section (`StatusInputs`), and its output of findings and metrics (`SectionReport`)."""
+"""The input of each status section (`StatusInputs`), and its output (`SectionReport`): metrics, and findings, which
+report problems or give advice."""
 
 import math
 import re
@@ -26,7 +27,8 @@ from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Scheme, SpaceInfo
 
 FAILING_S = 10.0
-"""The time after which failing work counts as stuck. It allows several retries, and is longer than an election."""
+"""The time after which failing background work counts as stuck. It allows several retries, and is longer than a leader
+election."""
 
 STALLED_S = 900.0
 """The time after which background work that reports neither an error nor progress counts as stuck. Some steps scan all
@@ -36,7 +38,7 @@ STARTING_S = 120.0
 """The time after the start of a whole cluster within which its other hosts are expected to be up."""
 
 NAMES_MAX = 5
-"""The maximum number of names that one finding lists."""
+"""The maximum number of names that one entry of the status report lists."""
 
 _NUMBER = re.compile(r"(?<!\S)[\d,]+(\.\d+)?( ([KMGTP]i)?B)?(?!\S)")
 
@@ -82,7 +84,8 @@ class RootCause(NamedTuple):
 
 
 class ClassifiedFinding(NamedTuple):
-    """A finding, with the attributes by which `api.operator.status.causes` assigns it to a cause."""
+    """An entry of the status report, with the attributes by which `api.operator.status.causes` assigns it to a root
+    cause."""
 
     finding: Finding
     node: str
@@ -104,7 +107,7 @@ class StatusPollState:
     disks_when_full: dict[str, set[str]] = field(default_factory=dict)
     listed_hosts: list[str] = field(default_factory=list)  # autojoin's hosts, from the last successful read of the list
     listing_error: str = ""
-    # Limits the threads that read autojoin's list.
+    # Limits the threads that read autojoin's list of hosts.
     host_list_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     # Limits the threads that check this host's address.
     address_limiter: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
@@ -113,7 +116,7 @@ class StatusPollState:
     has_caught_up: bool = False  # whether the cluster has fully recovered since this host started
     # Unix time of the first status poll that found a quorum after an outage; infinite during an outage.
     quorum_since_s: float = 0.0
-    # Cache of the buckets that use each scheme, with its expiry time first.
+    # Cache of the buckets that use each erasure coding scheme. The first element is the cache's expiry time.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
@@ -150,7 +153,7 @@ class StatusInputs:
     address: AddressCheck = field(default_factory=AddressCheck)
     account: str = ""  # the account of the root key
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped cleanly, or are starting
-    # Nodes whose state is already explained by a finding about their host or folder.
+    # Nodes whose state is already explained by a status entry about their host or folder.
     covered: set[str] = field(default_factory=set)
     is_at_risk: bool = False  # whether some chunks would not survive the loss of one more zone
     _shared: dict[object, Any] = field(default_factory=dict)
@@ -179,7 +182,7 @@ class StatusInputs:
 
 
 class SectionReport:
-    """Collects the findings and metrics of one status section.
+    """Collects the findings (reported problems and advice) and the metrics of one status section.
 
     `before` has the times at which the section's earlier polls first saw each problem (the `seen` of its previous
     report), or is None.
@@ -215,7 +218,7 @@ class SectionReport:
         is_effect: bool = False,
         folder: str = "",
     ) -> None:
-        """Add a finding to the report.
+        """Add a finding (an entry that describes a problem or gives advice) to the status report.
 
         `arguments` are the arguments of the suggested `trilith` command, which runs on `host` (by default this
         process's host). `node` is the faulty process. `since_ms` must be a stored time. `passing` and `progress` are as
@@ -228,8 +231,8 @@ class SectionReport:
         host = own if host is None else host
         base = self._survey.config.home if is_here else folders.get((host, ""), "")
         command = shlex.join((*arguments, "--dir", base) if base else arguments)
-        # The cluster folder is unknown, and `up` in a wrong folder would create a cluster, so add a placeholder that a
-        # shell rejects.
+        # The cluster folder is unknown, and `up` in a wrong folder would create a cluster. So put a placeholder that a
+        # shell rejects into the suggested command.
         if not base and arguments[:1] == ("up",):
             command += " --dir <FOLDER>"
         command = f"{trilith_executable() if is_here else 'trilith'} {command}" if arguments else ""
@@ -240,7 +243,8 @@ class SectionReport:
         self.classified.append(ClassifiedFinding(finding, node, cause, is_effect or progress))
 
     def add_stalled(self, text: str, since_ms: int | None = None, holder: str | None = None) -> None:
-        """Add a finding about work that makes no progress without an error, and suggest restarting its steward.
+        """Add an entry to the status report about work that makes no progress without an error, and suggest restarting
+        its steward (the process that runs background work).
 
         `holder` is the steward that is responsible for the work; by default, the steward that holds the cluster-wide
         lease.

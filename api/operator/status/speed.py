@@ -41,7 +41,7 @@ _LINK: MetricDefinition[float] = (
 
 
 def read(survey: StatusInputs, report: SectionReport) -> None:
-    """Add an advice finding for each measured bottleneck."""
+    """Add an entry with advice to the status report for each measured bottleneck."""
     facts, pressures = survey.facts, survey.workers.pressures
     trips, strained = dict[str, float](), set[str]()
     for host in facts.hosts:
@@ -69,7 +69,7 @@ def _report_host_bottlenecks(
     delays = [f"an API process waits for a CPU {100 * waiting:.0f} % of the time"] if waiting else []
     if faults := sum(one.faults_per_s for one in pressures):
         advise(f"{name} lacks memory: its API processes read {faults:.0f} pages a second back from a drive; add memory")
-        return  # lack of memory also slows syncs and loads the CPUs, so skip those findings
+        return  # lack of memory also slows syncs and loads the CPUs, so do not report those symptoms
     for member in survey.members:
         if member.name in host.members and member.page_s > PAGE_S:
             text = f"the database of {member.name} does not fit into memory, and its drive is slow"

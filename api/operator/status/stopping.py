@@ -19,8 +19,8 @@ from api.operator.status.report import StatusInputs, join_names
 from metaraft.protocol.model import ErasureCoded, Replicated, SpaceInfo, scheme_for_part
 
 SUBJECTS = ("replicas", "protection")
-"""The status sections that are needed to decide whether a host can be stopped. Reading them also loads the schemes of
-the buckets."""
+"""The status sections that are needed to decide whether a host can be stopped. Reading them also loads the redundancy
+schemes of the buckets."""
 
 
 def why_host_is_needed(survey: StatusInputs, host: HostFacts) -> str:

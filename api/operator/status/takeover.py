@@ -1,4 +1,5 @@
-"""The status section for a takeover of MinIO's drives: the accepted losses, and the files that MinIO has left."""
+"""The status section for a takeover of MinIO's drives: the items that were not imported, with the user's consent, and
+the files that MinIO has left."""
 
 from pathlib import Path
 

@@ -22,7 +22,7 @@ _DRIVE_DEPENDENT_WORKERS = ("audit_file", "garbage_collection", "orphans")
 _HTTPS_WARNING_WORKERS = ("object_https", "operator_https")
 """The placeholder workers that only report a port without HTTPS (`api.runtime.server.public_port`).
 
-Their error is the whole finding, including the remedy.
+Their error message is the whole text of the status entry, including the advice on what to do.
 """
 
 _PUBLIC_PORT_WORKERS = ("object_public_port", "operator_public_port")
@@ -48,11 +48,13 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
         for one in by_process.get(service.name, ()):
             last = (one.succeeded_at, one.error, one.error_at)
             facts.workers.append(WorkerFacts(one.name, service.name, one.condition, *last))
-            # Report only with a quorum: without one most workers fail, which would bury the real cause.
+            # Report failing workers only while there is a quorum: without one most workers fail, which would bury the
+            # real cause.
             if survey.space is not None:
                 _report_failing_or_stuck_worker(one, service, memory.quorum_since_s, report)
     if silent := [service.name for service in running if service.name not in by_process]:
-        # Only advice: this is normal during a rolling upgrade, which waits for the state `ok` before each step.
+        # Reported only as advice, not as a problem: this is normal during a rolling upgrade, which waits for the state
+        # `ok` before each step.
         report.add(
             "advice",
             f"the state of the workers is not known for {join_names(silent)} (just started, "
@@ -66,10 +68,10 @@ def read(survey: StatusInputs, report: SectionReport) -> None:
 def _report_failing_or_stuck_worker(
     state: WorkerState, service: ServiceFacts, quorum_since_s: float, report: SectionReport
 ) -> None:
-    """Add a finding for a worker that is failing or stuck.
+    """Add an entry to the status report for a background worker that is failing or stuck.
 
-    A worker that has not retried since the quorum returned gets only advice, because it is just waiting for its
-    backoff.
+    A worker that has not retried since the metadata quorum returned is reported only as advice, not as a problem,
+    because it is just waiting for its backoff to end.
     """
     is_failing = state.condition == "failing" and (state.error_at or 0) > quorum_since_s
     if (since_s := state.failing_since if state.stuck_since is None else state.stuck_since) is None:

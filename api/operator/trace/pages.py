@@ -83,7 +83,8 @@ async def read_trace_page(nodes: Nodes, own_apis: Collection[str], query: Mappin
 
 
 def _parse_trace_query(query: Mapping[str, str]) -> tuple[TraceFilter, bytes, int]:
-    """Parse the query into the reader's filter and its position in the relay."""
+    """Parse the query of a trace request into the reader's filter and its position in the relay, which passes traced
+    requests between processes."""
     for name, value in query.items():
         pattern, description = PARAMETERS[name]
         if not re.fullmatch(pattern, value, re.ASCII):

@@ -58,8 +58,8 @@ class TraceRecorder:
                 port.observer = None
 
     async def _send_requests_while_traced(self) -> None:
-        # Remember when each trace was last announced, because a relay that has just taken over has no announcements
-        # yet.
+        # Remember when each running trace was last announced, because a relay (which passes messages between processes)
+        # that has just replaced another has no announcements yet.
         seen_at: dict[TraceFilter, float] = {}
         while True:
             with suppress(TrilithError):

@@ -72,7 +72,8 @@ class EdgeRequestMiddleware:
         return replace(request, client=client, scheme=scheme, tls_version=tls_version, edge=edge, claimed=claimed)
 
     def handle(self, request: Request) -> Awaitable[Response]:
-        """Handle a request that `admit` has returned: a direct request, a forwarded request, or an edge's own call."""
+        """Handle a request that `admit` has returned: a client's direct request, a client's request that an edge
+        forwarded, or an edge's own call to the origin."""
         if not request.edge:
             return self._handler(request)
         return self._handle_edge_call(request) if CALL in request.headers else self._handle_forwarded_request(request)

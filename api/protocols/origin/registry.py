@@ -38,7 +38,7 @@ class EdgeRegistry:
         self._meta = meta
         self._read_s = read_s
         self._watch = FeedWatch(meta, read_s)
-        # Hash of the edge's secret and revision of the access rules, keyed by edge name.
+        # The hash of each edge's secret and the revision of the access rules, keyed by edge name.
         self._digests: dict[str, tuple[bytes, int]] = {}
         self._reported_at: dict[str, float] = {}
         self.waiting = 0

@@ -247,7 +247,8 @@ class RestDialect:
         with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_ADMIN_ACTIONS[target], call, context)
         if target in ("quota", "limits"):
-            # Checked first, because a denied S3 action would suggest that granting it is enough.
+            # Check the administrative permission first, because an error about a denied S3 action would suggest that
+            # granting that action is enough.
             require_quota_administrator(call)
 
     async def _authorize(

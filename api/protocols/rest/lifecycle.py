@@ -58,8 +58,8 @@ class Planned(msgspec.Struct):
 
 
 class PlanPage(msgspec.Struct):
-    """One page of a lifecycle plan. More pages may follow even if this page is empty. `locked` counts the versions that
-    are due but protected by object lock."""
+    """One page of a lifecycle plan, which lists what the rules would delete or move. More pages may follow even if this
+    page is empty. `locked` counts the versions that are due but protected by object lock."""
 
     due: list[Planned]
     examined: int

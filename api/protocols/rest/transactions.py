@@ -158,7 +158,8 @@ def _operation_result(operation: AnyOperation, step: Step, done: ObjectDone) -> 
         return result
     result.version_id = committed_version_id(done) if step.name.which is None else selector_version_id(step.name.which)
     result.delete_marker = done.delete_marker
-    # Permission to delete or tag an object does not allow reading its ETag and size.
+    # Permission to delete or tag an object does not allow reading its ETag and size, so the result must not reveal
+    # them.
     if not isinstance(step, Delete | Tag):
         result.etag, result.size = done.etag, done.size
     return result

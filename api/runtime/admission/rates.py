@@ -87,7 +87,7 @@ class RateLimiter:
         meter = self._token_buckets_for(subject, rates, now)
         if meter.rates != rates:
             meter = self._meters[subject] = _TokenBuckets(rates, now)
-        # The tolerance ignores rounding errors.
+        # The tolerance keeps rounding errors from counting as an exceeded limit.
         if (rate := rates.requests_per_s) and (early_s := meter.requests_at + 1 / rate - now) > 1e-6:
             raise self._record_rate_limit_refusal(subject, "requests", rate, early_s)
         meter.consume_tokens(1, 0, now)

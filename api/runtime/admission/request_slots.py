@@ -50,7 +50,8 @@ LARGE_DOCUMENT_WAIT_S = 20.0
 memory."""
 
 _CALLERS_MAX = 4096
-"""The number of tracked callers at which the state for sharing the event loop's time is discarded for idle callers."""
+"""When this many callers are tracked for dividing the event loop's time, the entries of the idle callers are
+discarded."""
 
 
 class AuthenticatedCaller(Protocol):
@@ -123,7 +124,8 @@ class AdmissionTicket(msgspec.Struct):
     has_place: bool = False
     limits: dict[LimitSubject, Rates] | None = None
     paced_until: float = -math.inf
-    large_caller: str | None = None  # the caller charged with this request's slot for large documents, if it holds one
+    # The caller whose quota of large XML or JSON bodies this request counts towards, if any.
+    large_caller: str | None = None
     responds: bool = False
 
     async def admit(self, request: Request | None = None, authenticated: AuthenticatedCaller | None = None) -> None:
@@ -135,15 +137,16 @@ class AdmissionTicket(msgspec.Struct):
         user = "" if authenticated is None else authenticated.sender
         if request is not None and authenticated is not None:
             request.notes.user = authenticated.display_name  # so that a refusal is logged with the user
-            # If the sender of the request is not a plain user, the sender's name contains a space.
+            # If the sender of the request is not a plain user, the sender's name contains a space, which distinguishes
+            # it from a user name.
             request.notes.login = "" if " " in user else user
         if not self.caller:
             request_slots, slots = self.places, self.places.slots
             caller = self.caller = f"user {user}" if user else client_network(self.client)
             current_caller.set(caller)
             has_others = len(slots.held) > (caller in slots.held) or request_slots.last_caller not in ("", caller)
-            # Start time sharing among callers even with a single caller if there are many connections. Otherwise the
-            # first request of a second caller would wait for long iterations of the event loop.
+            # If there are many connections, divide the event loop's time among callers even while there is only one
+            # caller. Otherwise the first request of a second caller would wait for long iterations of the event loop.
             if has_others or len(request_slots.connections) > request_slots.configured_max:
                 request_slots.shared_until = self.began + TIME_SHARING_S
             request_slots.last_caller = caller
@@ -151,8 +154,8 @@ class AdmissionTicket(msgspec.Struct):
             if request_slots.is_shared:
                 await request_slots.time_share_of(caller).wait_until_scheduled()
             self.claim(caller)
-            # An overload lowers the number of slots. A user who holds no slot has not caused the overload, so the
-            # configured maximum applies to that user.
+            # An overload lowers the number of request slots. A user who has no request in progress has not caused the
+            # overload, so the configured maximum, not the lowered number, applies to that user.
             if not slots.acquire_nowait(
                 caller, request_slots.configured_max if user and caller not in slots.held else None
             ):

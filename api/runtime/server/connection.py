@@ -60,8 +60,8 @@ _HEAD_READ_BYTES = 32 * 1024
 """The size of a socket read while waiting for the request line and headers. It is enough for them and a small body."""
 
 _BATCH_CONNECTIONS_MIN = 6
-"""The minimum number of open connections at which requests are batched. Smaller batches do not make up for their
-additional rounds of the event loop."""
+"""The minimum number of open connections at which the server handles requests in batches. With fewer connections,
+batching saves less time than its additional iterations of the event loop cost."""
 
 _BUSY_GAP_S = 0.0003
 """The longest gap between serving two connections at which the process counts as busy. A longer gap means that the

@@ -173,7 +173,8 @@ class Connections:
         self.last_activity = ("", 0), 0.0  # the client and the time of the latest start or completion of a request
         # The remaining attributes are used to distribute connections among extra API processes (`api.operator.extras`).
         self.checked = trio.lowlevel.ParkingLot()
-        """Tasks that wait here are woken after each periodic check at which more than one connection is open."""
+        """Tasks that wait here are woken after each periodic check of the connections' timeouts, if more than one
+        connection is open."""
         self.pass_on: Callable[[list[AcceptedConnection], bool], list[AcceptedConnection]] | None = None
         """A callback that may pass new connections to extra processes.
 

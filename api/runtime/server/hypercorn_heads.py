@@ -1,6 +1,8 @@
-"""A receive buffer for h11 that applies the rules of `http1` to heads, trailers and chunk lines first.
+"""A receive buffer for h11 that validates request heads, trailers and chunk size lines with the parser in `http1`
+before h11 reads them.
 
-h11 alone accepts bare line feeds and folded lines, has no limit for complete heads, and knows one form of target.
+h11 alone accepts bare line feeds and folded lines, has no size limit for complete heads, and supports only one form of
+request target.
 """
 
 import h11

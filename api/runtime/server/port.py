@@ -104,8 +104,8 @@ class TimeLimitedRequestBody:
                 )
             self._count_bytes_and_check_rate(len(data), exchange.now() - began)
             if ticket.limits or (self.total > UNTHROTTLED_BYTES and ticket.places.is_shared):
-                # The delay for the last piece is deferred to the response, so that it does not use up the request's
-                # deadline.
+                # The bandwidth limit's delay for the last piece of the request body is deferred to the response, so
+                # that it does not use up the request's deadline.
                 await ticket.throttle(
                     len(data), self.total - len(data), may_refuse=True, may_wait=not exchange.body_read
                 )
@@ -295,13 +295,14 @@ class _ResponseWriter(msgspec.Struct):
     async def send(self, response: Response) -> None:
         exchange, ticket = self.exchange, self.ticket
         ticket.release_large_document_slot()
-        is_download = exchange.method == "GET"  # other methods have already taken effect, so they cannot be refused
+        # Only a download may still be refused here: requests with other methods have already taken effect.
+        is_download = exchange.method == "GET"
         if response.stream is None or exchange.method == "HEAD":
             if ticket.limits and response.status < 300 and exchange.method != "HEAD":
                 await ticket.throttle(len(response.body), 0, may_refuse=is_download)
             slots = ticket.places.slots
-            # Delay the response until the other batched requests are handled only while half of the request slots are
-            # free, so that batching never makes other requests wait for a slot.
+            # Hold this response back until the other requests of its batch are handled, but only while half of the
+            # request slots are free, so that batching never makes other requests wait for a slot.
             if exchange.is_batched and len(response.body) <= _BATCHED_BYTES_MAX and 2 * slots.taken <= slots.most():
                 await trio.lowlevel.cancel_shielded_checkpoint()
             self._start_response(response)

@@ -26,8 +26,8 @@ class PrepareMember(msgspec.Struct, frozen=True, tag="prepare_member"):
 
 
 class Reshape(msgspec.Struct, frozen=True, tag="reshape"):
-    """A task that creates disks in a server's `new` folders, and continues adapting the server to its drives
-    (`api.host.admin.reshape`)."""
+    """A task that creates disks in a server's `new` folders, and continues adapting the server's members and disks to
+    its drives (`api.host.admin.reshape`)."""
 
     new: tuple[str, ...]
 

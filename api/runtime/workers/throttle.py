@@ -20,8 +20,8 @@ SLEEP_PER_STEP = 3.0
 at most a quarter of the time."""
 
 RESERVATION_S_MIN = 0.25
-"""The shortest time slot that a steward reserves when it uses a bandwidth limit shared with other stewards. It results
-in four metadata commands per second for each busy limit."""
+"""The shortest time slot that a steward reserves when it uses a bandwidth limit shared with other stewards. Each
+reservation is a metadata command, so this value results in four commands per second for each busy limit."""
 
 
 @asynccontextmanager

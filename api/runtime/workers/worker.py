@@ -56,7 +56,8 @@ class Worker:
 @dataclass(slots=True)
 class _StepContext:
     state: WorkerState
-    # Progress counts as success from this time on, when this step has run for longer than the last failed step did.
+    # The time from which this step's progress counts as a success: once the step has run for longer than the last
+    # failed step did.
     proven_at: float
     may_succeed: bool = True
     error_at: float = -math.inf

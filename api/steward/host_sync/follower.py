@@ -51,14 +51,14 @@ ROUND_INTERVAL_S = 1.0
 """The pause between two synchronization rounds. A round in which nothing has changed costs one small query."""
 
 COMPARE_S, IDLE_COMPARE_S = 10.0, 110.0
-"""How often the host's files are compared with the shared files while nothing changes: normally, and while the process
-is idle."""
+"""How often the host's own copies are compared with the files that all hosts share, while nothing changes. The first
+value applies normally, and the second while the process is idle."""
 
 SURVEY_S = 5.0
 """The pause between two attempts to collect the keys of all nodes, while a host is missing from the registry."""
 
 FIRST_ROUND_S = 2.0
-"""How long a starting process waits for the keys that were replaced while its host was down."""
+"""How long a starting process waits to receive the cluster's key files that were replaced while its host was down."""
 
 _log = get_logger("identity")
 
@@ -81,8 +81,8 @@ class HostSync:
         self._settled: tuple[object, float] = (None, 0.0)
 
     async def run(self, states: WorkerStates, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep this host in sync until cancelled. If the cluster has several hosts, run one short round before
-        reporting as started."""
+        """Keep this host in sync with the cluster until cancelled. If the cluster has several hosts, run one short
+        synchronization before reporting as started."""
         if len(own_peer_check(self._config).current_registry().recipients) > 1:
             # After an error, the worker started below retries immediately.
             with trio.move_on_after(FIRST_ROUND_S), suppress(TrilithError, OSError):
@@ -96,8 +96,8 @@ class HostSync:
         return ROUND_INTERVAL_S
 
     async def sync_once(self, *, skips_settled: bool = False) -> None:
-        """Run each synchronization step once. With `skips_settled`, skip the round if nothing has changed since a
-        recent round.
+        """Run each step of this host's synchronization with the cluster once. With `skips_settled`, skip all steps if
+        nothing has changed since a recent run.
 
         Raises TrilithError and OSError.
         """
@@ -130,7 +130,8 @@ class HostSync:
         """Return this host's keys. They are read again when the configuration or the folder `tls` has changed."""
         config = self._config
         version = (self._config_version, file_version(config.path(config.identity.tls)))
-        # Also collect the keys again if they lack an address, since the host name may not have resolved earlier.
+        # Also collect the nodes' keys again if the registry has no address for them, since the host name may not have
+        # resolved earlier.
         if self._own is None or self._own[0] != version or not self._own[1].address:
             self._own = await trio.to_thread.run_sync(
                 lambda: (version, collect_host_keys(config), own_decryption_key(config))
@@ -142,8 +143,8 @@ class HostSync:
         clients = [key for key in own.keys if key.role not in SERVER_ROLES]
         if not clients:
             return False
-        # Until the registry is enforced, any certificate is accepted, so this host may be one that was replaced. Only
-        # `collect_node_keys` can rule that out.
+        # Until the key registry is enforced, any certificate is accepted, so this host may be one that was replaced and
+        # whose keys must not be registered. Only `collect_node_keys` can rule that out.
         known = next(filter(None, map(registry.find, clients)), None)
         if not registry.enforced and known is None and own.address:
             return False
@@ -206,7 +207,8 @@ class HostSync:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_outdated_keys, config):
             await MetaCalls(meta, config.timings).commit(SetHostState(state))
-            # Report the state only once, in case another process on this host computes a different state.
+            # Report this host's state only once, because another process on this host may compute a different state,
+            # and the two would keep overwriting each other's reports.
             self._reported = state
         return state
 
@@ -219,7 +221,7 @@ def _must_match_on_all_hosts(config: Config, name: str) -> bool:
 
 def _nodes_with_foreign_keys_here(config: Config, synced: SyncState, recipient: Recipient) -> tuple[str, ...]:
     """Return the nodes of other hosts whose private keys are stored on this host. While it has those keys, this host
-    cannot be locked out."""
+    can authenticate as those nodes, so it cannot be locked out of the cluster."""
     folder = config.path(config.identity.tls)
     own = {entry.host for entry in synced.registry.recipients if entry.key.public == recipient.public}
     others = [entry.key for entry in synced.registry.active if entry.host not in own]

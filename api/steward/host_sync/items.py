@@ -23,8 +23,9 @@ from cluster.local.settings import change_settings, setting_value, use_public_ce
 from cluster.sealing import ClusterKeys, key_id
 
 CERTIFICATE_USE = "choice of the certificate"
-"""The name of a shared item without content. Each new version of it switches the API processes that have their own
-certificate to the shared certificate. It is separate from `CERTIFICATE`, which also changes when a host joins."""
+"""The name of an item that is shared between hosts and has no content, because it is only a signal. Each new version of
+it switches the API processes that have their own certificate to the shared certificate. It is separate from
+`CERTIFICATE`, which also changes when a host joins."""
 SETTING_PREFIX = "setting "
 """The prefix of the names of shared items that are settings, as in `setting s3.region`."""
 ADDRESS_PREFIX = "address of "
@@ -94,7 +95,8 @@ def _apply_address_change(config: Config, change: AddressChange) -> None:
     is_own = any(node.name in change.nodes for node in find_local_address_and_nodes(config)[1])
     if change.cluster_id == config.cluster_id and not is_own:
         after = apply_address_change(config, change)
-        if after.chunkd != config.chunkd:  # members need no restart: running processes find them through the log
+        # Raft members need no restart: running processes find their addresses in the Raft log.
+        if after.chunkd != config.chunkd:
             mark_processes_outdated(config, after)
 
 

@@ -77,8 +77,8 @@ async def read_sync_state(config: Config, meta: Metadata, last: SyncState | None
     if version and found.version == version:
         return last
     registry = known if found.registry is None else replace(found.registry, cluster_id=config.cluster_id)
-    # This host already had the registry `known` before the read began. So unless the registry that was read has a
-    # higher revision, the two must be equal; otherwise `known` is forged.
+    # This host already had the key registry `known` before it began to read the registry from the metadata. So unless
+    # the registry that was read has a higher revision, the two must be equal; otherwise `known` is forged.
     await check.adopt_registry(
         registry, forged=known if known != registry and known.revision >= registry.revision > 0 else None
     )
@@ -130,7 +130,8 @@ async def revoke_host_keys(
     config: Config, meta: Metadata, addresses: Collection[str], chunkds: Collection[str]
 ) -> bool:
     """Revoke all keys of the host that has these addresses and chunk daemons. Return whether that locks the host out,
-    which requires an enforced registry. Raises TrilithError."""
+    which is the case only if the key registry is enforced, so that only registered keys are accepted. Raises
+    TrilithError."""
     registry = await change_registry(
         config, meta, lambda before: registry_with_hosts_revoked(before, addresses, chunkds)
     )

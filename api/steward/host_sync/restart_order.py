@@ -19,8 +19,9 @@ from api.steward.host_sync.registration import own_peer_check
 from cluster.config import Config
 
 CHANGE_DETECTION_WAIT_S = 10.0
-"""How long the first restart waits for all API processes to detect the changed settings, which takes them about four
-seconds. Only a process that has detected the change can notice that another one fails to come back."""
+"""How long a rolling restart waits, before the first process restarts, for all API processes to detect the changed
+settings, which takes them about four seconds. Only a process that has detected the change can notice that another one
+fails to come back."""
 
 HEALTHY_AFTER_S = 2.0
 """How long a restarted process serves before it counts as healthy, so that load balancers have time to use it again."""

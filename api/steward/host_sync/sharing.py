@@ -90,7 +90,7 @@ def decrypt_shared_items(synced: SyncState, recipient: Recipient) -> dict[str, b
     recipients = {entry.key.public for entry in synced.registry.recipients}
     if recipient.public not in recipients:
         return None
-    # Nothing was shared yet, or all hosts that could decrypt it are gone.
+    # No item was shared between hosts yet, or all hosts that could decrypt the shared items are gone.
     if recipients.isdisjoint(synced.files.wrapped):
         return {}
     return recipient.open(synced.files)

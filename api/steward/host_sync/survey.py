@@ -1,6 +1,6 @@
-"""Fills a new key registry, and enforces it once it has the keys of every process.
+"""Fills a new registry of node keys, and starts accepting only registered keys once it has the keys of every process.
 
-Each member and each disk is queried for the keys of its host, at the address stored in the log. So a host that was
+Each member and each disk is queried for the keys of its host, at the address stored in the Raft log. So a host that was
 replaced before the registry existed is not registered, and a host that is down only delays the enforcement. The disks
 of a new cluster may not be in the log yet, so they are queried at their configured addresses.
 """
@@ -29,8 +29,8 @@ SERVER_ROLES = (MEMBER, CHUNK_DAEMON)
 
 
 async def collect_node_keys(config: Config, meta: MetaClient, me: NodeIdentity, sponsor: RegistrySigner) -> None:
-    """Collect the keys of all hosts from the members and disks, and register them. Enforce the registry if no key is
-    missing. Raises TrilithError."""
+    """Collect the keys of all hosts from the members and disks, and register them. If no key is missing, start
+    enforcing the registry, so that only registered keys are accepted. Raises TrilithError."""
     calls = MetaCalls(meta, config.timings)
     space = (await calls.read(GetSpace())).space
     addresses = {node.name: node.dial or node.listen for node in config.chunkd}
@@ -67,9 +67,10 @@ async def collect_node_keys(config: Config, meta: MetaClient, me: NodeIdentity, 
 def registry_with_reported_keys(
     registry: Registry, reports: dict[str, HostKeys], asked: set[str], sponsor: RegistrySigner
 ) -> Registry:
-    """Return the registry with the keys added that the nodes in `reports` have reported. Does no I/O.
+    """Return the key registry, extended by the keys that the nodes in `reports` have reported. Does no I/O.
 
-    A node cannot vouch for another member or disk, because its host may still have the key of a node that has moved.
+    A node's report is not trusted for the key of another member or disk, because the reporting host may still have the
+    key of a node that has moved to another host.
     """
     if registry.enforced:
         return registry

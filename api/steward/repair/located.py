@@ -19,8 +19,9 @@ type FileIdsByDisk = Mapping[bytes, Set[bytes]]
 class LocatedFile:
     """A replicated chunk or a fragment, and the disks that have it.
 
-    `there` also includes the holders whose daemons do not respond. `confirmed` has only the disks whose daemons
-    reported the file. `made` has the disks that received the file after it was located.
+    `there` has the disks that are assumed to store the file, including listed disks whose daemons do not respond.
+    `confirmed` has only the disks whose daemons reported the file. `made` has the disks that received the file after it
+    was located.
     """
 
     file: ListedChunk
@@ -64,7 +65,8 @@ class LocatedChunk:
         return cls(chunk, tuple(files))
 
     def with_current_holders(self) -> ListedChunk:
-        """Return the chunk with its holders updated to include the disks added since its rows were read."""
+        """Return the chunk with its holders (the disks that store its files) updated to include the disks added since
+        its metadata rows were read."""
         files = tuple(replace(one.file, holders=tuple(sorted({*one.file.holders, *one.there}))) for one in self.files)
         return replace(self.chunk, fragments=files) if self.chunk.fragments else files[0]
 

@@ -27,12 +27,12 @@ from metaraft.protocol.queries.chunks import ChunkReferences, ListReferences
 from metaraft.protocol.scans import ScanTally
 
 NAMED_MAX = 5
-"""Maximum number of lost objects that the status lists by name. It is low because every poll of a daemon carries the
-names."""
+"""Maximum number of lost objects that the status lists by name. It is low because the names are sent with every status
+poll of a chunk daemon."""
 
 PAUSE_PER_SEARCH = 10
-"""The pause before the objects of the same lost chunks are searched for again, as a multiple of the search's
-duration."""
+"""The pause before repeating a search for the objects that reference the same lost chunks, as a multiple of the
+search's duration."""
 
 _REFERENCES = 1000
 

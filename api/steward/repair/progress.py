@@ -37,7 +37,7 @@ _POLL_BACKOFF = Backoff(0.1, 1.0)
 
 
 class RepairProgressTracker:
-    """Runs scans and tracks the repair progress under one epoch of the lease.
+    """Runs repair scans and tracks the repair progress during one epoch of the steward's lease.
 
     `on_shared` is called when a scan is ready for all stewards to work on, and is None if stewards do not share scans.
     `is_stored` is false at feature level 1, whose metadata cannot store the progress.
@@ -116,7 +116,8 @@ class RepairProgressTracker:
             number = scan.number or (await self._nodes.space.read(since=trio.current_time())).revision
             self._recorded_tally = (await self._read_shared_scan_progress(number))[0]
             await self.save(scan=replace(scan, number=number))
-            # The scan was stored, so the feature level lets the stewards divide it among themselves.
+            # The scan was stored in the metadata, which implies a feature level at which the stewards can divide it
+            # among themselves.
             if self.now.scan is not None:
                 await self._nodes.space.read(since=trio.current_time())
                 self._on_shared()

@@ -94,9 +94,9 @@ _log = get_logger("steward")
 class _RepairAttempt:
     """The last attempt to repair all chunks.
 
-    `disks` is the identity of the disk set, `at` is the time of the attempt, and `attempts_without_progress` counts
-    consecutive attempts without progress. `was_under_replicated` is true if the metadata recorded under-replicated
-    chunks when it was last read.
+    `disks` is the hash of the set of disks (`DiskSet.identity`), `at` is the time of the attempt, and
+    `attempts_without_progress` counts consecutive attempts without progress. `was_under_replicated` is true if the
+    metadata recorded under-replicated chunks when it was last read.
     """
 
     disks: bytes = b""
@@ -109,8 +109,8 @@ class _RepairAttempt:
 class Reconciler:
     """Provides the steward's repair workers.
 
-    `on_surplus` is called with the dropped replicas, which have become orphans. If `is_shared`, every steward must run
-    a `share_worker`.
+    `on_surplus` is called with the replicas that were removed from the metadata, whose files are now orphans that can
+    be deleted. If `is_shared`, scans are divided among the stewards, and every steward must run a `share_worker`.
     """
 
     def __init__(
@@ -196,8 +196,8 @@ class Reconciler:
         return 0.0 if more else POLL_S
 
     async def _record_unrepaired_chunks(self, under_replicated: int) -> None:
-        """Record in the metadata that reported chunks remain under-replicated. Their reports are about to be dropped,
-        and the next replica scan may take hours."""
+        """Record in the metadata that chunks which writers have reported remain under-replicated. Otherwise that would
+        go unnoticed, because the reports are about to be dropped, and the next replica scan may take hours."""
         async with self._reporting:
             is_known = (await self._read_space()).under_replicated is not None
             self._triggers.record_unrepaired_chunks(under_replicated, known_under_replicated=is_known)
@@ -226,7 +226,8 @@ class Reconciler:
         )
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_under_replicated=not is_done)
-        # The metadata does not record under-replicated chunks any more if `trilith check` has found them repaired.
+        # The metadata no longer records any under-replicated chunks if `trilith check` has meanwhile found that they
+        # were repaired.
         is_repaired = tried.was_under_replicated and space.under_replicated is None
         tried.was_under_replicated = space.under_replicated is not None
         if is_done:
@@ -256,10 +257,10 @@ class Reconciler:
             record_postponed_retry()
         return POLL_S
 
-    # ---- disks that have returned
+    # ---- disks that are back online
 
     def _may_scan_only_returned_disks(self, space: SpaceInfo, last: RepairProgress) -> bool:
-        """Return whether it suffices to scan only the disks that have returned.
+        """Return whether it suffices to scan only the disks that are back online, instead of all chunks.
 
         A small cluster never does that, because it scans all chunks in seconds, and then also moves the replicas that
         belong on those disks.
@@ -271,8 +272,8 @@ class Reconciler:
         )
 
     async def _scan_returned_disks(self, epoch: int, disks: DiskSet, last: RepairProgress) -> None:
-        """Scan the files of the disks whose daemons have returned, and schedule a check of all chunks if a file is
-        missing."""
+        """Scan the files of the disks whose chunk daemons are back online, and schedule a check of all chunks if a file
+        is missing."""
         if self._triggers.is_daemon_still_loading:
             return
         disk_ids, may_continue = self._triggers.begin_disk_scan()
@@ -286,8 +287,8 @@ class Reconciler:
             _log.info("disks_counted", disks=len(disk_ids), chunks=found.chunks, missing=found.missing)
             if found.missing or self._daemons_that_missed_scan(found, running):
                 self.schedule_check_of_all_chunks()
-            # If some disks did not respond, the scan stopped early. Only those disks count as done, so the others are
-            # scanned again.
+            # If some disks did not respond, the scan stopped early. Only the unresponsive disks are taken off the list
+            # of disks to scan, so the others are scanned again.
             self._triggers.finish_disk_scan(found.unanswered or disk_ids)
 
     # ---- chunks that daemons report
@@ -377,7 +378,7 @@ class Reconciler:
     def _reset_progress(self, last: RepairProgress, disks: DiskSet, *, is_continued: bool) -> None:
         """Reset the progress at the start of a repair attempt.
 
-        The findings of the last replica scan are kept until the next scan, because commands rely on them. Only the
+        The results of the last replica scan are kept until the next scan, because commands rely on them. Only the
         figures for draining disks are cleared if the disks have changed.
         """
         self._progress.now = replace(last, step="counting")
@@ -388,18 +389,18 @@ class Reconciler:
             self._progress.change(draining={})
 
     async def _search_for_chunks_to_repair(self, space: SpaceInfo, disks: DiskSet) -> None:
-        """Run the searches for under-replicated chunks and for chunks on draining disks, if a sample shows that they
-        would find work.
+        """Run the searches for under-replicated chunks and for chunks on draining disks, if a sample of the chunks
+        shows that they would find work.
 
-        A replica scan takes long, so the search for under-replicated chunks is repeated first, as long as each run
-        creates at most half as many files as the previous run.
+        A full replica scan takes long, so the search for under-replicated chunks is repeated before it, as long as each
+        run creates at most half as many replicas or fragments as the previous run.
         """
-        # Unless a cause is known, assume that a few rows with too few holders belong to new chunks whose last replicas
-        # are late.
+        # Unless a cause such as a failed disk is known, assume that a few metadata rows that list too few disks belong
+        # to new chunks whose last replicas are late.
         ignored = 0 if disks.absent or space.under_replicated is not None else scanner.REMEMBERED_IDS_MAX
         search, made_max = RepairScan("restoring", "short", failures=disks.failed_disk_count), math.inf
-        # A search for chunks to repair that this steward runs alone starts over after a second disk failure, and its
-        # sample then shows only the second disk.
+        # A repair scan that this steward runs alone starts over after a second disk failure. The sample of chunks that
+        # the restarted scan collects then shows only the second disk.
         is_repeated = space.repair is not None and (space.repair.step, space.repair.scan) == ("restoring", None)
         while sample := await self._sample_chunks_needing_work(search, disks, ignored):
             failed, before = disks.absent.union(*(chunk.removed for chunk in sample)), self._progress.now.made
@@ -444,7 +445,8 @@ class Reconciler:
     def _estimate_repair_backlog(
         self, scan: RepairScan, disks: DiskSet, sample: Sequence[tuple[ListedChunk, float]]
     ) -> RepairProgress:
-        """Return the progress, updated with the backlog of a search as estimated from a sample of metadata rows."""
+        """Return the repair progress, updated with the amount of work that a search for chunks to repair will find, as
+        estimated from a sample of metadata rows."""
         plans = self._replicas.plan((LocatedChunk.of(chunk, {}) for chunk, _ in sample), disks)
         left = left_bytes = fragile = 0.0
         draining = defaultdict[bytes, float](float)
@@ -468,7 +470,8 @@ class Reconciler:
     async def _restore_chunks_found_by_scan(self, found: ScanTally, disks: DiskSet) -> None:
         """Restore the under-replicated chunks that a replica scan has found, starting with those closest to loss.
 
-        Each group of equal risk needs another scan, unless the replica scan has kept all its ids.
+        The chunks are grouped by their remaining redundancy. Finding the chunks of a group takes another scan, unless
+        the replica scan has recorded all ids of that group.
         """
         progress = self._progress
         if found.under_replicated > found.lost:
@@ -560,7 +563,7 @@ class Reconciler:
         """Return the names of the daemons that did not respond during a replica scan, although they were `running`
         before it and still are.
 
-        Any other unresponsive daemon is known to be down, and its return triggers another scan.
+        Any other unresponsive daemon is known to be down, and triggers another scan when it comes back.
         """
         return tuple(
             sorted(name for name, disk_id, _ in running & self._running_daemons() if disk_id in found.unanswered)

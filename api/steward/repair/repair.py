@@ -60,15 +60,16 @@ stripes of up to `SMALL_STRIPE_BYTES` are decoded."""
 SMALL_STRIPE_BYTES = 2 * MIB
 
 COMMIT_INTERVAL_S = 1.0
-"""How often new files are committed to the metadata, and later calls get a newer revision. An acknowledgement becomes
-invalid once the horizon has passed its revision, which takes three minutes while a disk is nearly full
-(`timings.horizon_full_s`)."""
+"""How often repair commits its new files to the metadata, and takes a newer revision for later calls. A disk's
+acknowledgement of a file becomes invalid once the garbage collection horizon has passed its revision, which takes three
+minutes while a disk is nearly full (`timings.horizon_full_s`)."""
 
 OVERLOADED_RETRIES = 2
 """How many times a copy is retried after an overloaded daemon has refused it."""
 
 _TRANSIENT_ERROR_CODES = ("NotConnected", "Overloaded", "ShuttingDown")
-"""The error codes with which a copy fails immediately, and which the source daemon may have caused."""
+"""The error codes with which a copy between two chunk daemons fails immediately, and which the source daemon may have
+caused."""
 
 _TARGET_ERROR_CODES = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
 """The error codes of a copy that only the target daemon raises."""
@@ -78,7 +79,7 @@ type CopyFailure = Literal["source failed", "target failed", "either failed"]
 caused it."""
 
 type NewHolders = dict[ChunkKey, set[bytes]]
-"""The new holders of each replicated chunk and of each fragment."""
+"""The disks that have newly received each replicated chunk and each fragment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,8 +93,8 @@ class CopyTask:
     count: int
 
     def ordered_sources(self) -> list[bytes]:
-        """Return the sources in the order in which to try them. Each source comes first for an equal share of the
-        chunks."""
+        """Return the source disks of the copy in the order in which to try them. Each source comes first for an equal
+        share of the chunks, which spreads the reads."""
         sources = sorted(self.sources)
         first = int.from_bytes(self.chunk.chunk_id) % max(1, len(sources))
         return sources[first:] + sources[:first]
@@ -110,7 +111,7 @@ class DecodeTask:
 
 @dataclass(slots=True)
 class _RepairFailures:
-    """The failures during one repair run, which its other chunks avoid.
+    """The failures during one repair run, remembered so that the repair of its other chunks avoids the same disks.
 
     Copies skip the failed `targets` and the failed (source, target) `pairs`. Decoding skips the `sources` that did not
     respond.
@@ -121,8 +122,8 @@ class _RepairFailures:
     pairs: set[tuple[bytes, bytes]] = field(default_factory=set)
 
     def next_source(self, sources: Iterable[bytes], target: bytes) -> bytes | None:
-        """Return the best source to try for this target, or None. A source that was involved in a failure is tried
-        last."""
+        """Return the best source disk to try for a copy to this target disk, or None. A source that was involved in a
+        failure is tried last."""
         if target in self.targets:
             return None
         suspect = {source for source, _ in self.pairs}
@@ -130,8 +131,8 @@ class _RepairFailures:
         return min(left, key=suspect.__contains__, default=None)
 
     def record_failure(self, outcome: CopyFailure, task: CopyTask, source: bytes, target: bytes) -> None:
-        """Record a failed copy. A target also counts as failed if a chunk has several sources and copies from all of
-        them failed."""
+        """Record a failed copy between two disks. The target disk also counts as failed if a chunk has several source
+        disks and the copies from all of them have failed."""
         if outcome == "either failed":
             self.pairs.add((source, target))
         with_all = len(task.sources) > 1 and all((each, target) in self.pairs for each in task.sources)
@@ -166,8 +167,8 @@ class _PendingReplicaCopy:
 
 @dataclass(slots=True)
 class _RepairRun:
-    """The state of one call of `Repair.create_files`. `seen` is the revision to send with the next calls, and `acks`
-    has the acknowledgements that are not committed yet."""
+    """The state of one call of `Repair.create_files`. `seen` is the metadata revision to send with the next calls to
+    chunk daemons, and `acks` has their acknowledgements of new files that are not committed to the metadata yet."""
 
     disks: Mapping[bytes, ChunkClient]
     seen: int
@@ -197,10 +198,11 @@ class Repair:
     async def register_unlisted_files(
         self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]
     ) -> int:
-        """Register files that were found on disks which their metadata rows do not list, and return how many were
-        added.
+        """Register replicas and fragments that were found on disks which their metadata rows do not list, and return
+        how many were added.
 
-        Each file is renewed on its disk, and the disk is then added to the row and to the `LocatedFile`.
+        Each file is first renewed on its disk, which protects it from garbage collection like a new write. The disk is
+        then added to the row and to the `LocatedFile`.
         """
         if not any(there for _, there in unknown):
             return 0

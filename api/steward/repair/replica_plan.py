@@ -43,7 +43,8 @@ class DiskSet:
 
     @classmethod
     def of(cls, disks: Collection[Disk], state_time_ms: int, absent_after_s: float) -> Self:
-        """Build the disk set as of `state_time_ms`, which determines which disks count as absent."""
+        """Build the disk set as of `state_time_ms`, a time on the state machine's clock. That time determines which
+        disks have been down long enough to count as absent."""
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
         absent = frozenset(disk.disk_id for disk in used if is_disk_down_too_long(disk, state_time_ms, absent_after_s))
         attributes = [
@@ -95,9 +96,9 @@ class DiskSet:
 class ReplicaPlan:
     """The repair plan for one replicated chunk or one fragment.
 
-    The chunk has `lacking` fewer replicas than required. `missing` replicas are to be created, on the first of
-    `targets` that accept one. The disks in `surplus` are to be dropped from the holders, because the disks in `kept`
-    have the chunk.
+    The chunk has `lacking` fewer replicas than required. `missing` is how many replicas the plan creates, on the first
+    disks of `targets` that accept one. The disks in `surplus` are to be removed from the chunk's metadata row, because
+    the disks in `kept` have the chunk.
     """
 
     lacking: int = 0
@@ -109,8 +110,8 @@ class ReplicaPlan:
 
 @dataclass(frozen=True, slots=True)
 class ChunkPlan:
-    """The repair plan for a chunk: one plan for each of its `files`. `lacking` is how many replicas or fragments it
-    lacks."""
+    """The repair plan for a chunk: one plan for each of its `files` (the replicated chunk, or each fragment). `lacking`
+    is how many replicas or fragments the chunk lacks."""
 
     lacking: int
     files: tuple[ReplicaPlan, ...]
@@ -157,15 +158,15 @@ def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: S
     kept = _replicas_to_keep(chunk, home + sorted(counting.difference(home)), disks.zones)
     if kept is None:
         return ReplicaPlan()
-    gone = frozenset(chunk.holders).difference(there)  # holders whose replica is lost or in quarantine
+    gone = frozenset(chunk.holders).difference(there)  # listed disks whose replica is lost or in quarantine
     return ReplicaPlan(surplus=tuple(sorted((counting | gone).difference(kept))), kept=kept)
 
 
 def _rank_restore_targets(
     chunk: ListedChunk, counting: Set[bytes], free: list[bytes], zones: Zones
 ) -> tuple[bytes, ...]:
-    """Sort the candidate disks for missing replicas: first the holders that have lost their replica, then disks in
-    other zones.
+    """Sort the candidate disks for missing replicas: first the disks that have lost their replica of the chunk, then
+    disks in other zones.
 
     While the chunk would not survive the loss of a zone, disks in other zones come first.
     """
@@ -180,8 +181,8 @@ def _rank_restore_targets(
 
 
 def _replicas_to_keep(chunk: ListedChunk, holders: list[bytes], zones: Zones) -> tuple[bytes, ...] | None:
-    """Choose the replicas to keep: as many of the first holders as the scheme requires, plus one if the chunk is not
-    durable otherwise. Return None if no choice is durable."""
+    """Choose the replicas to keep: from the start of the list of disks that store the chunk, as many as the redundancy
+    scheme requires, plus one if the chunk is not durable otherwise. Return None if no choice is durable."""
     first, others = tuple(holders[: chunk.scheme.disks]), holders[chunk.scheme.disks :]
     choices = (first, *((*first, other) for other in others))
     return next((kept for kept in choices if zones.is_durable(chunk.scheme, kept)), None)

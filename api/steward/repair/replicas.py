@@ -65,8 +65,8 @@ type OnSurplus = Callable[[Sequence[SurplusReplica]], object]
 
 
 class ReplicaManager:
-    """Locates, restores, moves and drops the replicas of chunks. `on_surplus` is called with the dropped replicas,
-    which have become orphans."""
+    """Locates, restores and moves the replicas of chunks, and removes surplus replicas from the metadata. `on_surplus`
+    is called with those surplus replicas, whose files are now orphans that can be deleted."""
 
     def __init__(
         self, meta: TimedMetadata, nodes: Nodes, timings: Timings, repair: Repair, on_surplus: OnSurplus
@@ -78,7 +78,7 @@ class ReplicaManager:
         self._on_surplus = on_surplus
 
     def current_disks(self, space: SpaceInfo) -> DiskSet:
-        """Return the cluster's disks as of the current state time."""
+        """Return the cluster's disks as of the current time on the state machine's clock."""
         return DiskSet.of(space.disks, self._meta.client.state_time_ms, self._timings.absent_after_s)
 
     async def wait_for_daemons_to_respond(self, disks: DiskSet) -> None:
@@ -96,8 +96,8 @@ class ReplicaManager:
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[LocatedChunk]:
         """Query the daemons for the files of these chunks, and return where each file is.
 
-        A chunk that its holders cannot supply is searched for on all disks. The disks that have it are added to its
-        row.
+        A chunk that cannot be read from the disks listed in its metadata row is searched for on all disks. The disks
+        that have it are added to its row.
         """
         named = defaultdict[bytes, list[bytes]](list)
         for chunk in chunks:
@@ -130,7 +130,8 @@ class ReplicaManager:
         return sum(len(named[disk_id] - there) for disk_id, there in found.items()), named.keys() - found.keys()
 
     async def _find_unlisted_files(self, files: Sequence[LocatedFile]) -> None:
-        """Search for the files on disks that their rows do not list, and add the disks that have them to the rows."""
+        """Search for replicas and fragments on disks that their metadata rows do not list, and add the disks that have
+        them to the rows."""
         nodes = self._nodes.responding_daemons()
         wanted = {node: [one.file.chunk_id for one in files if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._meta.deadline())
@@ -156,10 +157,10 @@ class ReplicaManager:
     async def restore(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, on_made: OnMade, *, spread: bool = False
     ) -> list[LocatedChunk]:
-        """Create the missing files of the chunks that are under-replicated or have lost a file.
+        """Create the missing replicas or fragments of the chunks that are under-replicated or have lost one.
 
-        A lost file is replaced even if enough files remain, because in the middle of a move they may share a zone. For
-        `spread`, see `plan`.
+        A lost replica or fragment is replaced even if enough others remain, because in the middle of a move between
+        disks the remaining ones may be in the same zone. For `spread`, see `plan`.
         """
         located = await self.locate(chunks)
         await self.salvage_lost_chunks(located, on_made)
@@ -206,13 +207,14 @@ class ReplicaManager:
     async def move_to_preferred_disks(
         self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int, on_made: OnMade
     ) -> None:
-        """Create files on the disks where they belong, then drop the files that have become surplus."""
+        """Create replicas and fragments on the disks where placement wants them, then remove from the metadata those
+        that have become surplus."""
         located = await self.locate(chunks)
         await self._create_files(self.plan(located, disks), on_made)
         await self._drop_surplus_files([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
 
     async def _drop_surplus_files(self, crowded: Sequence[LocatedChunk], disks: DiskSet, epoch: int) -> None:
-        """Drop the surplus files of chunks.
+        """Remove the surplus replicas and fragments of chunks from the metadata.
 
         All files that a chunk keeps must exist on working disks. A replica or a fragment is dropped only if a kept file
         with the same bytes was just created, or passes verification.

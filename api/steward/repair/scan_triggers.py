@@ -26,23 +26,26 @@ from api.runtime.workers.throttle import SLEEP_PER_STEP
 from chunkd.protocol.messages import NodeStatus
 
 CHUNK_S_MAX = 0.001
-"""Cap on the time per chunk that counts towards the pause after a replica scan. A slower scan has mostly been waiting,
-which should not delay the next scan."""
+"""The pause after a replica scan grows with the scan's duration, of which at most this much per chunk counts. A slower
+scan has mostly been waiting, which should not delay the next scan."""
 
 
 class ReplicaScanTriggers:
     """Tracks the events that require a new replica scan, during one term of a steward's lease.
 
-    `unrepaired_count` is a lower bound on the reported chunks that could not be restored since the last scan began.
+    `unrepaired_count` is a lower bound on the number of chunks that writers reported as under-replicated and that could
+    not be restored since the last scan began.
     """
 
     def __init__(self) -> None:
-        self._daemons: set[tuple[bytes, bytes, int]] = set()  # (disk id, boot id, number of dropped reports)
+        # (disk id, boot id, number of dropped reports of under-replicated chunks).
+        self._daemons: set[tuple[bytes, bytes, int]] = set()
         self._at_begin = self._covered_by_scan = self._daemons
-        self._seen: dict[bytes, tuple[bytes, int]] = {}  # disk id -> last (boot id, number of dropped reports)
+        # Disk id -> its daemon's last (boot id, number of dropped reports of under-replicated chunks).
+        self._seen: dict[bytes, tuple[bytes, int]] = {}
         self._unwritable: set[bytes] = set()  # the disks that accepted no writes at their last status
         self._returned: set[bytes] = set()
-        self._disks_in_scan: set[bytes] = set()  # the disks covered by an unfinished scan of returned disks
+        self._disks_in_scan: set[bytes] = set()  # the disks that came back online and whose scan has not finished
         self._loading: set[bytes] = set()
         self._writable: set[bytes] = set()
         self._changed = False
@@ -66,8 +69,8 @@ class ReplicaScanTriggers:
         self._daemons, self._writable = daemons, able
 
     def _record_daemon_change(self, status: NodeStatus) -> None:
-        """Record that a chunk daemon is new, has returned, or has lost writers' reports of under-replicated chunks.
-        Lost reports require a full scan, because they may have listed chunks on any disk."""
+        """Record that a chunk daemon is new, is back online, or has lost the reports of under-replicated chunks that
+        writers sent it. Lost reports require a full scan, because they may have listed chunks on any disk."""
         boot, dropped = self._seen.get(status.disk_id, (None, 0))
         self._seen[status.disk_id] = status.boot, status.short_dropped
         has_lost = status.awaits_count or status.short_dropped != (dropped if boot == status.boot else 0)
@@ -77,13 +80,15 @@ class ReplicaScanTriggers:
             self._returned.add(status.disk_id)
 
     def record_unrepaired_chunks(self, under_replicated: int, *, known_under_replicated: bool) -> None:
-        """Record that reported chunks still need work, and that `under_replicated` of them are under-replicated.
+        """Record that chunks which writers have reported still need repair work, and that `under_replicated` of them
+        are under-replicated.
 
         `known_under_replicated` is true if the metadata already records under-replicated chunks.
         """
         self._has_unrepaired = True
         self._changed |= under_replicated > 0 and not known_under_replicated
-        # Use the maximum of the counts, not their sum, because a chunk may be reported twice.
+        # Use the maximum of the counts of under-replicated chunks, not their sum, because a chunk may be reported
+        # twice.
         self.unrepaired_count = max(self.unrepaired_count, under_replicated)
 
     def record_scan_started(self) -> None:
@@ -96,20 +101,21 @@ class ReplicaScanTriggers:
 
     @property
     def only_disks_returned(self) -> bool:
-        """Whether the return of daemons is the only event since the last scan. If that scan left no work, only their
-        disks need scanning."""
+        """Whether the only event since the last replica scan is that chunk daemons came back online. If that scan left
+        no work, only the disks of those daemons need scanning."""
         return not (self._changed or self._has_unrepaired or self._unfinished)
 
     @property
     def is_daemon_still_loading(self) -> bool:
-        """Whether a daemon that has returned is still listing its chunks, so that its disk cannot be scanned yet."""
+        """Whether a chunk daemon that is back online is still listing its chunks, so that its disk cannot be scanned
+        yet."""
         return not self._loading.isdisjoint(self._returned)
 
     def begin_disk_scan(self) -> tuple[tuple[bytes, ...], bool]:
-        """Start a scan of the disks that have returned. Return their ids, and whether an interrupted scan of them may
+        """Start a scan of the disks that are back online. Return their ids, and whether an interrupted scan of them may
         be resumed.
 
-        A disk that is down again is skipped until it next returns.
+        A disk that is down again is skipped until it next comes back.
         """
         may_continue = not self._returned
         self._disks_in_scan = (self._disks_in_scan | self._returned) & {disk_id for disk_id, _, _ in self._daemons}

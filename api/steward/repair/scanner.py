@@ -37,8 +37,9 @@ PAGE_MAX = 1000
 """Maximum number of replicated chunks or fragments in one page of a scan."""
 
 BATCH_CHUNKS = 100
-"""Maximum number of chunks that are moved as one batch, so that their surplus files are dropped soon. While the disks
-are busy, pages with fewer chunks to work on are merged, so that they share their commits."""
+"""Maximum number of chunks that are moved between disks as one batch. It is limited so that the surplus files on their
+old disks are dropped soon. While the disks are busy, scan pages with fewer chunks to work on are merged, so that they
+share their commits."""
 
 BATCH_BYTES = 64 * MIB
 """The size of a repair batch in a cluster with few disks. It is limited because a chunk that a daemon reports must wait
@@ -46,8 +47,8 @@ for the batches in progress."""
 
 CHUNKS_PER_DISK = 16
 BATCHES_MIN = 4
-"""At least this many batches may run concurrently. More start as long as fewer than `CHUNKS_PER_DISK` chunks per disk
-are in progress."""
+"""At least this many repair batches may run concurrently. More start as long as fewer than `CHUNKS_PER_DISK` chunks per
+disk are in progress."""
 
 REMEMBERED_IDS_MAX = 10_000
 """Maximum number of chunk ids that a replica scan keeps for each level of remaining redundancy (number of spare
@@ -61,8 +62,8 @@ HEAD_START_S = 2.0
 starts."""
 
 READ_S_MAX = 0.01
-"""Cap on the read time of a page that counts towards the pause before the next read. A slower read has mostly been
-waiting."""
+"""A scan pauses after reading a page in proportion to the read time, of which at most this much counts. A slower read
+has mostly been waiting."""
 
 
 def first_page_query(scan: RepairScan, disks: DiskSet) -> ListChunks:
@@ -73,8 +74,8 @@ def first_page_query(scan: RepairScan, disks: DiskSet) -> ListChunks:
 
 
 class Scanner:
-    """Runs a scan over some slices of the chunk ids. `checkpoint` is called between steps; it may store the progress,
-    or raise to stop the scan."""
+    """Runs a repair scan over some slices (ranges) of the chunk ids. `checkpoint` is called between steps; it may store
+    the progress, or raise to stop the scan."""
 
     def __init__(
         self,
@@ -162,7 +163,7 @@ class Scanner:
                 while cursor is not None:
                     page = await self._read_page(query, part, cursor)
                     chunks += await self._select_chunks_needing_work(page, part)
-                    # Count an empty page as 1, so that it shows as progress.
+                    # Count an empty page as 1, so that reading it still shows as progress of the scan.
                     part.tally.chunks += max(1, len(page.chunks))
                     cursor = page.cursor
                     if cursor is not None and self._batches and len(chunks) < BATCH_CHUNKS:
@@ -246,10 +247,10 @@ class Scanner:
     async def _locate_chunks_and_plan_repair(
         self, page: ChunksFound, part: SliceScan
     ) -> tuple[list[LocatedChunk], list[tuple[LocatedChunk, ChunkPlan]]]:
-        """Locate the chunks of a page, and plan those that may need work.
+        """Find the disks that store the chunks of a page, and plan the repair of the chunks that may need it.
 
-        The pause afterwards is based on the faster of the last two pages: busy disks slow down both pages, while a
-        single slow page has only waited for a daemon that hung.
+        The pause afterwards is based on the duration of the faster of the last two pages: busy disks slow down both
+        pages, while a single slow page has only waited for a daemon that hung.
         """
         began, before_s = trio.current_time(), self._located_s
         located = await self._replicas.locate(page.chunks)
@@ -262,7 +263,8 @@ class Scanner:
         return located, self._replicas.plan(planned, self._disks)
 
     async def _read_page(self, query: ListChunks, part: SliceScan, cursor: bytes) -> ChunksFound:
-        """Read a page of chunk rows, pausing so that all stewards together use at most a third of a member's time."""
+        """Read a page of chunk rows, pausing so that the reads of all stewards together use at most a third of a Raft
+        member's time."""
         await self._checkpoint()
         async with self._reading:
             await trio.sleep_until(self._read_at)

@@ -26,8 +26,8 @@ SAVE_INTERVAL_S = 5.0
 """How often a steward stores the progress of a repair scan in the ranges of chunk ids that are assigned to it."""
 
 _SLICES_PER_COMMAND = 16
-"""Maximum number of slices saved in one command. This keeps the command below 1 MiB even with the longest lists of
-under-replicated chunks."""
+"""Maximum number of slices (ranges of chunk ids) whose scan progress is saved in one metadata command. This keeps the
+command below 1 MiB even with the longest lists of under-replicated chunks."""
 
 
 class SharedScans:

@@ -1,8 +1,9 @@
 """Spreads the repair of a lost disk's files over all disks. Does no I/O.
 
-The files of a replaced disk all belong on the replacement. The fragments of a lost disk may all belong on the few other
-disks of its zone. Those disks would limit the rate of the repair. So each file first goes to the best-scoring disk
-whose zone may hold another file of the chunk. It moves to its proper disk once no chunk lacks a file any more.
+Normal placement would put all files of a replaced disk on the replacement, and may put all fragments of a lost disk on
+the few other disks of its zone. Those disks would limit the rate of the repair. So each file first goes to the disk
+with the best placement score among those whose zone may hold another file of the chunk. It moves to its proper disk
+once no chunk lacks a file any more.
 """
 
 from collections import Counter
@@ -13,13 +14,14 @@ from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
 from metaraft.protocol.model import ErasureCoded
 
 CHOICES_MIN = 4
-"""Repair spreads a file only if it has at least this many disks to choose from. With fewer, the speedup is not worth
-copying each file twice."""
+"""Repair puts a replica or fragment on a temporary disk, to spread the load, only if it has at least this many disks to
+choose from. With fewer, the speedup is not worth copying each file twice."""
 
 
 def plan_repair_on_temporary_disks(one: LocatedChunk, disks: DiskSet, with_free_space: Set[bytes]) -> ChunkPlan | None:
-    """Plan a chunk's missing files on temporary targets among `with_free_space`, the disks with enough free space.
-    Return None if the normal plan applies."""
+    """Plan to create a chunk's missing replicas or fragments on temporary disks, from which they later move to their
+    proper disks. The temporary disks are chosen among `with_free_space`, the disks with enough free space. Return None
+    if the normal repair plan applies."""
     chunk, zone_of = one.chunk, disks.zones.by_disk
     counting = [found.there - disks.absent for found in one.files]
     lacking = [max(0, chunk.copies - len(some)) for some in counting]

@@ -48,7 +48,8 @@ def plan_stripe_repair(
         return ChunkPlan(found.lacking, tuple(ReplicaPlan() for _ in counting))
     holding = set[bytes]().union(*counting)
     order = disks.placement_order(stripe, holding | able)
-    # Sort full disks first, since they can only keep the fragment that they already have.
+    # Sort full disks first, so that they are assigned first: a full disk can only keep the fragment that it already
+    # has.
     home = sorted(order[: scheme.disks], key=able.__contains__)
     layout = _assign_fragments_to_preferred_disks(stripe, counting, home, able)
     if not disks.zones.is_stored_durably(scheme, layout):
@@ -63,7 +64,8 @@ def plan_stripe_repair(
     kept = _fragments_to_keep(scheme, counting, [*home, *others], disks.zones)
     if kept is None:
         return ChunkPlan(0, tuple(ReplicaPlan() for _ in counting))
-    # A row may also list a disk whose file is lost or in quarantine. Absent disks stay holders.
+    # A metadata row may also list a disk whose file is lost or in quarantine. Disks that count as absent (down for a
+    # long time) stay listed in the row.
     held = [{*file.holders, *has} - (has & disks.absent) for file, has in zip(stripe.fragments, there, strict=True)]
     pairs = zip(held, kept, strict=True)
     return ChunkPlan(

@@ -17,8 +17,8 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 
 COPY_ATTEMPTS = 3
-"""Number of attempts to copy a reported chunk, `timings.reconnect_s` apart. After that, the chunk waits for a replica
-scan."""
+"""Number of attempts to copy a chunk that a writer has reported as under-replicated, `timings.reconnect_s` apart. After
+that, the chunk waits for a replica scan."""
 
 type RestoreChunks = Callable[[Sequence[bytes]], Awaitable[RestoreResult]]
 """A function that restores the missing replicas of the chunks with the given ids."""
@@ -56,15 +56,15 @@ async def restore_under_replicated(
 
 
 async def confirm_replica_scan(nodes: Nodes, timings: Timings, triggers: ReplicaScanTriggers) -> None:
-    """Notify each daemon that has lost reports of under-replicated chunks once a replica scan has made up for the loss.
-    Until then, the cluster's status is degraded."""
+    """If a daemon has lost reports of under-replicated chunks, notify it once a replica scan has run since then,
+    because that scan finds the same chunks. Until then, the cluster's status is degraded."""
     for node in nodes.responding_daemons():
         if (
             (status := nodes.last_status(node))
             and status.awaits_count
             and triggers.has_scanned_since_lost_reports(status)
         ):
-            with suppress(TrilithError):  # the next confirmation of the replica scan tries again
+            with suppress(TrilithError):  # the next attempt to confirm the result of the replica scan retries this
                 await node.next_under_replicated(
                     dropped_before_scan=status.short_dropped, deadline=trio.current_time() + timings.connect_s
                 )

@@ -122,7 +122,8 @@ async def target_preserves_property[*A](
     except Refused as error:
         if http_status_of(error) != "403" or loss == "encryption":
             raise
-        # A policy may deny only the test request, so send the property; the replica is compared after the write.
+        # A policy at the target may deny only the test request, so send the version's property anyway. The replica is
+        # compared with its source after the write, which detects a lost property.
         return True
     if lack and not is_allowed:
         raise loss_not_allowed_error(remote.target, loss, lack)
@@ -162,7 +163,8 @@ async def why_encryption_unsupported(remote: RemoteTarget, key: str, mode: Encry
 
     A store that encrypts confirms this in its response to the start of an upload or to a part.
     """
-    # A Trilith always supports this, and a test upload would create its named key `default`.
+    # A target that is a Trilith cluster always supports this encryption, so skip the test: a test upload would create
+    # the named encryption key `default` there.
     if remote.is_trilith and not kms_key:
         return ""
     headers = {SSE: ALGORITHMS[mode]} | ({KEY_ID: kms_key} if kms_key else {})
@@ -258,9 +260,11 @@ async def try_put_with_wrong_md5(remote: RemoteTarget, key: str, headers: dict[s
 
 
 async def enforces_if_none_match(remote: RemoteTarget, key: str) -> bool:
-    """Return whether the target enforces If-None-Match. This can only be tested on a `key` that exists at the target.
+    """Return whether the target enforces If-None-Match. This can only be tested with a write to a `key` that exists at
+    the target.
 
-    To protect that object, it gets a request only after the target has refused the same wrong MD5 for another key.
+    The test write has a wrong MD5, so that it cannot overwrite that object. It is sent only after the target has
+    refused the same wrong MD5 for another key.
     """
     condition, path = {"if-none-match": "*"}, s3_path(remote.target.bucket, key)
     try:

@@ -60,7 +60,8 @@ RETRY_S_MAX = 60.0
 """The maximum backoff for retrying a key that has failed."""
 
 _RELOAD_VERSION_AFTER_S = 5.0
-"""The longest wait for a connection after which a version is sent without checking that it still exists."""
+"""If a transfer has waited longer than this for a connection, the version is read again before it is sent, to check
+that it still exists."""
 
 _RECHECK_TIMEOUT_S = 2.0
 """How long a stopping steward tries to queue a key for replication again, because its interrupted request for that key
@@ -87,10 +88,12 @@ class LinkSender:
         self._is_usable = False
         self._routes: tuple[ReplicationRoute, ...] = ()
         self._level = 0
-        # Backlog entries whose `turn` is at most this were queued before the rules and the target were last read.
+        # Backlog entries whose `turn` is at most this value were queued before the replication rules and the target's
+        # settings were last read, so they need no reload.
         self._checked_turn = 0
         self._busy: dict[str, trio.CancelScope] = {}
-        self._queued: set[str] = set()  # keys that wait for a connection behind the copy of existing versions
+        # the keys that are waiting for a connection, which the loop for high-priority keys may take over
+        self._queued: set[str] = set()
         self._delivery_batches = CommitBatcher[RecordDelivery](
             lambda notes: cluster.meta.commit(RecordDeliveries(notes, cluster.epoch))
         )
@@ -131,10 +134,10 @@ class LinkSender:
     # ---- checking the target
 
     async def _maybe_check_target(self, link: Link) -> None:
-        """Check the target if a check is due or the operator has requested one.
+        """Check the replication target if a check is due or the operator has requested one.
 
-        A requested check is recorded as completed only once the stored failures are current: each failed version has
-        been retried, or one has failed again.
+        A requested check is recorded as completed only once the stored replication failures are up to date, which means
+        that each failed version has been retried, or one has failed again.
         """
         pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
         if not self._is_usable:
@@ -142,8 +145,8 @@ class LinkSender:
         if link.asked > self._handled_check_request or trio.current_time() >= self._checked_at + pause_s:
             await self._check_target(link)
         if link.asked > self._handled_check_request:
-            # A failed key that cannot be retried yet, because of the limit on repeated uploads, counts as still
-            # failing.
+            # A key whose replication has failed counts as still failing while the limit on repeated uploads delays its
+            # retry.
             self._handled_check_request, self._has_failed_since = (
                 link.asked,
                 not self._retries.retry_all_keys_early(trio.current_time()),
@@ -219,7 +222,7 @@ class LinkSender:
             if not (page := found.waiting) and not found.skipped:
                 break
             start = (found.skipped or page[-1].key) + "\x01"
-            if not page:  # throttle: skipping other stewards' keys must not overload the leader
+            if not page:  # pause: reading pages of only other stewards' keys must not overload the Raft leader
                 await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began) / share.fraction)
                 continue
             await self._reload_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
@@ -238,7 +241,7 @@ class LinkSender:
 
     async def _reload_settings(self, remote: RemoteTarget, turn: int) -> None:
         """Reload the bucket's replication rules, and confirm that the target's settings are unchanged. The result is
-        valid for all backlog entries whose `turn` is at most `turn`.
+        valid for all backlog entries whose own `turn` is at most the argument `turn`.
 
         Raises Refused (LinkChanged) if `remote` is outdated. The steward then replaces this sender at its next poll.
         """
@@ -346,10 +349,10 @@ class LinkSender:
             yield
 
     async def _record_delivery_result(self, waiting: BacklogEntry, delivery: Delivery, express: bool) -> None:
-        """Commit the result of a delivery.
+        """Commit the result of replicating a version.
 
-        The commit is batched only while more keys are in progress than there are connections, so that no connection is
-        idle.
+        The commit is batched with others only while more keys are in progress than there are connections, so that the
+        wait for the batch leaves no connection idle.
         """
         if self._level < ORIGINALS_LEVEL:
             delivery = replace(delivery, revision=0)
@@ -412,7 +415,7 @@ class LinkSender:
 def _is_version_still_pending(waiting: BacklogEntry, delivery: Delivery | None) -> bool:
     """Return whether a version still needs to be sent as its backlog entry says.
 
-    A version that was queued again since then may have to wait until an older version is sent.
+    A version that was queued again since the entry was read may have to wait until an older version is sent.
     """
     if delivery is None or delivery.state in ("completed", "superseded"):
         return False

@@ -68,8 +68,8 @@ class Replica:
             raise
 
     async def find(self, headers: dict[str, str] | None = None) -> Message | None:
-        """Return the headers of the replica, or None. If its version id is unknown, it is found only while it is
-        current."""
+        """Return the headers of the replica at the target, or None. If the replica's version id is unknown, the replica
+        is found only while it is the current version of its key."""
         known = self.delivery.version_id
         if not known and (target_headers := await self.head_original_at_target(headers)) is not None:
             return target_headers

@@ -10,13 +10,15 @@ KEYS_MAX = 10_000
 """The maximum number of keys per link with their own backoff. All other failed keys share one backoff."""
 
 _UPLOAD_PAUSES = (1 / 12, 1.0, 9.0)
-"""The repeating sequence of pauses after wasted uploads, in multiples of the maximum backoff.
+"""The repeating sequence of pauses before a version is uploaded again after a failed attempt has wasted an upload, in
+multiples of the maximum backoff.
 
 With a maximum backoff of one minute, no version is uploaded more than three times in ten minutes.
 """
 
 _SHARED_PAUSE = 5.0
-"""The pause for the keys that share one backoff, in multiples of the maximum backoff."""
+"""The retry pause for the failed keys that share one backoff because too many keys have failed to give each its own, in
+multiples of the maximum backoff."""
 
 
 @dataclass(slots=True)

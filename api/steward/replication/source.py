@@ -40,7 +40,7 @@ class SourceCluster:
         return Call(_STEWARD, self.meta.deadline(), "")
 
     def cluster_id_at(self, revision: int) -> str:
-        """Return the id that the cluster had at a revision. A restore changes the id."""
+        """Return the id that the cluster had at a revision. Restoring the cluster from a backup changes the id."""
         return next((one.cluster_id for one in self.ancestors if revision <= one.revision), self.cluster_id)
 
     async def find_version(self, bucket: str, key: str, which: VersionSelector | None = None) -> ObjectFound | None:

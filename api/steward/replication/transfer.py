@@ -1,8 +1,8 @@
-"""Sends one version to a target: at most once, and never after a newer version.
+"""Sends one version to a replication target: at most once, and never after a newer version.
 
-Another Trilith enforces both rules itself, using the origin of the replica. Any other store gets the origin as user
-metadata. The sender first reads the origin from the key's current object, and then writes on the condition that this
-object is still current.
+Another Trilith cluster enforces both rules itself, using the replica's origin (a header that identifies the source
+version). Any other store gets the origin as user metadata. The sender first reads the origin from the key's current
+object, and then writes on the condition that this object is still current.
 """
 
 from collections.abc import Awaitable, Callable
@@ -52,7 +52,8 @@ _HEAD_FIRST_ABOVE_BYTES = MIB
 
 _NEW_KEYS_MIN = 32
 _SKIP_HEAD_BYTES_MAX = 128 * KIB
-"""The maximum size of a version that is written without a preceding HEAD, after `_NEW_KEYS_MIN` consecutive new keys.
+"""The maximum size of a version that replication writes without first checking the target with a HEAD. The HEAD is
+skipped only after `_NEW_KEYS_MIN` consecutive keys did not exist at the target.
 
 This applies only to stores other than Trilith.
 """
@@ -102,7 +103,7 @@ class Transfer:
         return 0 if self._replica.is_marker else writer.aborted + (writer.has_written or writer.has_lost_parts)
 
     async def run(self) -> Delivery | None:
-        """Replicate the version, and return its new delivery state, or None if it must be queued again.
+        """Replicate the version, and return its new replication state, or None if it must be queued again.
 
         Raises the errors of the target and of reading the version.
         """
@@ -131,7 +132,7 @@ class Transfer:
             raise
         delivery = await self._confirm_write(written)
         if self._remote.enforces_if_none_match is None and self._is_key_likely_new_at_target:
-            # Keeps concurrent transfers from repeating the test of If-None-Match.
+            # Keeps concurrent transfers from each testing whether the target enforces If-None-Match.
             self._remote.enforces_if_none_match = False
             self._remote.enforces_if_none_match = await enforces_if_none_match(self._remote, self._key)
         return delivery
@@ -259,10 +260,11 @@ class Transfer:
         return await self._verify_replica(version_id, await self._replica.head(version_id) or replica_headers)
 
     async def _send_tag_or_lock_change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
-        """Send a change of tags or lock, with the headers that stop another Trilith from replicating it back.
+        """Send a change of an object's tags or lock to the target, with the headers that stop another Trilith cluster
+        from replicating the change back.
 
-        A Trilith below level 4 refuses these headers. It replicates back only changes to versions that originated
-        there, so only those changes must wait for its upgrade.
+        A Trilith cluster below feature level 4 refuses these headers. It replicates back only changes to versions that
+        originated there, so only those changes must wait for its upgrade.
         """
         if self._is_trilith:
             marks = {REPLICA: format_version_origin(replace(self._replica.origin, revision=self._version.revision))}

@@ -1,8 +1,8 @@
 """Compares a bucket with its replication target: first each version with its replica, then the target's keys with the
 bucket.
 
-Each step handles one page, and commits its findings together with the next position. A version that changes during its
-comparison is not reported, because that change is already in the backlog.
+Each step handles one page, and commits the differences that it found together with the next position. A version that
+changes during its comparison is not reported, because that change is already in the replication backlog.
 """
 
 import hashlib
@@ -75,7 +75,7 @@ class Verifier:
     ) -> None:
         self._cluster, self._remote, self._link, self._probe = cluster, remote, link, probe
         self._routes: tuple[ReplicationRoute, ...] = ()
-        # The rules as configured, ignoring whether their author had the permissions for them.
+        # Use the replication rules as configured, ignoring whether their author had the permissions for them.
         self._requested_routes: tuple[ReplicationRoute, ...] = ()
         self._limiter, self._pace = trio.Semaphore(PARALLEL_COMPARISONS_MAX), BandwidthLimiter()
 

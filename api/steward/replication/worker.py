@@ -1,8 +1,8 @@
 """Replicates buckets: runs a sender for each link (a bucket and a target), and the scans for existing versions.
 
-Each link has its own tasks, so a target that is down or slow does not delay other targets. Each steward sends the keys
-in its slices of the key space. It hands slices over only after the target has responded to all its requests, so that
-requests cannot arrive out of order.
+Each link has its own tasks, so a target that is down or slow does not delay other targets. Each steward sends the
+object keys in its slices (its assigned parts of all keys). It hands slices over to another steward only after the
+target has responded to all its requests, so that requests cannot arrive out of order.
 """
 
 from collections.abc import Collection
@@ -46,7 +46,8 @@ IDLE_POLL_S = 0.5
 """How often the steward polls while the cluster has no replication links. It bounds the delay of the first link."""
 
 SLOW_POLLING_AFTER_S = 10.0
-"""The idle time after which polling slows down, so that all stewards together poll only as often as one.
+"""The idle time after which each steward polls the replication links less often, so that all stewards together poll
+only as often as one.
 
 Idle means that no link has a backlog or has changed.
 """
@@ -106,8 +107,8 @@ class _LinkManager:
     async def _poll_links(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
-        # Apply a fixed timeout: slow disk syncs extend the deadline of a read, but not the time for which this steward
-        # owns its keys.
+        # Apply a fixed timeout: slow disk syncs extend the deadline of a metadata read, but not the time for which this
+        # steward stays responsible for its share of the object keys.
         with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
             links = {link.link_id: link for link, _ in (await read_replication_progress(cluster.meta)).links}
             targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}

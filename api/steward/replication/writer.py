@@ -128,8 +128,8 @@ class ReplicaWriter:
         ):
             with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_STORAGE_CLASS_HEADER: own_class}, guard)
-            # Do not remember the refused storage class for a Trilith target, which may get that class later and refuses
-            # before any data is sent.
+            # Do not remember that a Trilith target has refused the storage class. The class may be created there later,
+            # and trying again is cheap, because Trilith refuses before any data is sent.
             if not remote.is_trilith:
                 remote.unsupported_features.add((_STORAGE_CLASS_HEADER, own_class))
         return await send(pieces, headers, guard)
@@ -310,8 +310,9 @@ class ReplicaWriter:
 
         response, self.upload_id = await self._send_conditional_request("POST", complete, guard), ""
         self.revision = revision_reported_by_target(response)
-        # The caller must inspect the replica if the upload was resumed, because it has the tags and the lock from when
-        # it began. The same holds for a slow completion, which returns no version id.
+        # The caller must check the replica's headers if the upload was resumed, because the replica then has the tags
+        # and the lock from when the upload began. It must also do so after a slow CompleteMultipartUpload, which
+        # returns no version id.
         return response.get("x-amz-version-id") if stored is None else None
 
     async def _list_uploaded_part_etags(self) -> dict[int, str] | None:

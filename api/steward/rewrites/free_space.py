@@ -1,4 +1,5 @@
-"""Decides whether and how fast the disks accept the new files of rewrites. Clients and repair have priority.
+"""Decides whether and how fast the disks accept the new files of rewrites, which store an existing object version
+again. Clients and repair have priority.
 
 The old files of a version stay until garbage collection deletes them, so a rewrite uses space before it frees any.
 """
@@ -18,13 +19,13 @@ FREE_SHARE = 0.5
 """The fraction of the free space that the new files of one rewritten version may use."""
 
 GARBAGE_SHARE = 0.25
-"""While a disk is nearly full, rewrites may write at most this fraction of the free space during the time that old
-files wait for deletion."""
+"""While a disk is nearly full, rewrites may write at most this fraction of the free space within one garbage collection
+delay, which is how long the replaced files keep using space."""
 
 
 class RewriteAdmission:
-    """Checks that the disks can accept a steward's rewrites, and limits their rate. All stewards share the rate through
-    `pace`."""
+    """Checks that the disks can accept a steward's rewrites of object versions, and limits their rate. All stewards
+    share one rate limit through `pace`."""
 
     def __init__(self, nodes: Nodes, config: Config, pace: BandwidthLimiter) -> None:
         self._nodes = nodes
@@ -32,7 +33,7 @@ class RewriteAdmission:
         self._pace = pace
 
     async def check_capacity(self, scheme: Scheme, content_bytes: int) -> None:
-        """Check that the disks can accept `content_bytes` of new content under this scheme.
+        """Check that the disks can accept `content_bytes` of new content under this redundancy scheme.
 
         Raises Unavailable (DisksDown) if the new files would lack redundancy because disks are down, and Refused
         (NoRoom) if they would use too much of the free space.

@@ -81,8 +81,8 @@ may be refused, but must never return wrong data."""
 
 
 class _RestoreOrCloneJob(NamedTuple):
-    """A restore or clone job: its source and target buckets, the state of both at its start, and how many keys had been
-    erased by then."""
+    """A job that restores or clones a bucket: its source and target buckets, the state of both at its start, and how
+    many keys had been erased from the bucket history by then."""
 
     source: str
     target: str
@@ -237,7 +237,8 @@ class SnapshotState(RewriteCheckingMetadata):
     def _check_job_step(self, command: AdvanceJob, before: dict[str, BucketState]) -> None:
         """Check the target bucket after a step of a restore or clone job.
 
-        Keys that were erased during the job are skipped, because either object is correct for them.
+        Keys that were erased from the source bucket's history during the job are skipped, because the job may correctly
+        have processed them either before or after the erasure.
         """
         job = self._jobs[command.job_id]
         old, new = before[job.target], current_objects_by_key(self._models[job.target].current_state)
@@ -313,7 +314,8 @@ class SnapshotState(RewriteCheckingMetadata):
         )
         changed = [one.key for one in diff.differences] if isinstance(diff, DiffFound) else diff
         expected = {key for key in KEYS if old.get(key) != new.get(key)}
-        if not self._buckets[name].encrypts_existing:  # an unencrypted object and its encrypted copy count as different
+        # An unencrypted object and its encrypted copy count as different objects.
+        if not self._buckets[name].encrypts_existing:
             expected |= {
                 key
                 for key in old.keys() - expected

@@ -107,7 +107,7 @@ class SnapshotWorkload(Workload):
     async def _import_version(self, name: str, key: str) -> None:
         """Import a version under one of a few version ids, often after deleting the version with that id.
 
-        An imported id may look like the revision of another version.
+        An imported id may look like the id that Trilith derives from the metadata revision of another version.
         """
         found, data = await self._meta.read(GetObject(name, key)), self._random.randbytes(20)
         ids = (NULL_VERSION_ID, "of-another-store", "of-another-store", f"{found.version.revision:016x}")

@@ -120,7 +120,8 @@ class SimulatedClient(ChunkClient):
         return await self._deliver_message(partial(self._daemon.have, ids, self.disk_id), deadline)
 
     async def undelete(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> list[bool]:
-        return await self.has_chunks(ids, deadline=deadline)  # a simulated disk has no trash
+        # A simulated disk keeps no deleted chunks in a trash folder.
+        return await self.has_chunks(ids, deadline=deadline)
 
     async def renew(
         self, ids: Sequence[bytes], seen: int, *, deadline: float, trace_id: str = "", space: int = 1

@@ -52,8 +52,8 @@ class Daemon:
         self.start()
 
     def start(self) -> None:
-        """Start or restart the daemon, which loses its in-memory record of the revisions at which it acknowledged
-        chunks, and of reported problems."""
+        """Start or restart the daemon. It loses its in-memory records of the metadata revisions at which it
+        acknowledged chunks, and of the problems that it has reported."""
         assert not self.disk.lost, (
             "a daemon must not start on a lost disk: it would acknowledge files that the checker considers gone"
         )
@@ -94,8 +94,8 @@ class Daemon:
         self.disk.relied_on[chunk_id] = trio.current_time()
 
     def renew(self, ids: Sequence[bytes], seen: int, disk_id: bytes) -> list[bool]:
-        """Protect chunks from garbage collection by acknowledging them again at revision `seen`, without reading their
-        data. Return which of the chunks exist."""
+        """Protect chunks from garbage collection by acknowledging them again at the metadata revision `seen`, without
+        reading their data. Return which of the chunks exist."""
         self._check_writable(disk_id)
         there = [chunk_id in self.disk.replicas for chunk_id in ids]
         for chunk_id, has in zip(ids, there, strict=True):

@@ -43,8 +43,8 @@ class DamageInjector:
 
     @contextmanager
     def protect_upload(self, chunk_ids: Sequence[bytes]) -> Iterator[None]:
-        """Protect the chunks of an upload during the context and a little longer, because its commit may be applied
-        late."""
+        """Protect the chunks of an upload from injected damage during the context and a little longer, because the
+        upload's commit may be applied late."""
         upload = _Upload(chunk_ids)
         self._uploads.append(upload)
         try:
@@ -55,7 +55,8 @@ class DamageInjector:
                 self._uploads.popleft()
 
     def corrupt_replica(self, disk: Disk, chunk_id: bytes) -> bool:
-        """Silently corrupt a replica unless the product relies on it. Return whether the replica was corrupted."""
+        """Silently corrupt a replica, unless the product relies on it to keep the chunk safe. Return whether the
+        replica was corrupted."""
         if not self._may_destroy_replica(disk, chunk_id):
             return False
         self._record_damage(disk, chunk_id)
@@ -63,7 +64,8 @@ class DamageInjector:
         return True
 
     def lose_replica(self, disk: Disk, chunk_id: bytes) -> bool:
-        """Silently delete a replica unless the product relies on it. Return whether the replica was deleted."""
+        """Silently delete a replica, unless the product relies on it to keep the chunk safe. Return whether the replica
+        was deleted."""
         if not self._may_destroy_replica(disk, chunk_id):
             return False
         self._record_damage(disk, chunk_id)
@@ -71,8 +73,8 @@ class DamageInjector:
         return True
 
     def lose_disk(self, disk: Disk) -> bool:
-        """Destroy an entire disk unless the product relies on one of its replicas. Return whether the disk was
-        destroyed."""
+        """Destroy an entire disk, unless the product relies on one of its replicas to keep a chunk safe. Return whether
+        the disk was destroyed."""
         if not all(self._may_destroy_replica(disk, chunk_id) for chunk_id in disk.replicas):
             return False
         for chunk_id in disk.replicas:

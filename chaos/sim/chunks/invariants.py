@@ -206,7 +206,7 @@ class InvariantChecker:
             self._world.fail("usage", fault)
 
     def _stored_reference_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
-        """Return the stored reference count of each referenced chunk, by scheme and chunk id."""
+        """Return the stored reference count of each referenced chunk, by redundancy scheme and chunk id."""
         return {
             (scheme, chunk_id): chunk.count
             for chunk_id, schemes in self.rows.items()

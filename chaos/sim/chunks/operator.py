@@ -113,7 +113,8 @@ class Operator:
         if await why_disks_cannot_hold_schemes(self._admin, disks, replace(disk, weight=0)):
             return
         plan = await plan_drain(self._admin, disk.node)
-        # Forces the drain, because simulated disks report no free bytes.
+        # Forces the drain, because simulated disks report no free bytes, so the drained chunks would not seem to fit on
+        # the other disks.
         await self._retry_until_success(lambda: apply_disk_change(self._admin, plan, force=True))
         await self._retry_until_success(lambda: self._remove_drained_node(disk.node))
         daemon = self._cluster.daemons[disk.node]
@@ -139,7 +140,7 @@ class Operator:
                 await self._retry_until_success(lambda: apply_disk_change(self._admin, plan))
 
     async def _drain_too_much(self) -> None:
-        """Drain all zones but the largest by force, and cancel these drains later."""
+        """Force a drain of the disks in all zones but the largest, and cancel these drains later."""
         disks = disks_in_use(await self._admin.read_space())
         [(kept, _)] = Counter(disk.zone for disk in disks).most_common(1)
         others = [disk.disk_id for disk in disks if disk.zone != kept and disk.state == "active"]

@@ -1,5 +1,5 @@
 """Invariants of erasure-coded stripes, in addition to `chaos.sim.chunks.invariants`. The checks are independent of the
-product's code.
+product's code. A holder is a disk that stores a fragment.
 
 * Each referenced stripe has k intact fragments.
 * A stripe survives the loss of any zone when a client's command references it, and after a fragment has lost a holder
@@ -38,9 +38,9 @@ class StripeChecker(InvariantChecker):
 
     @override
     def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
-        """Return whether the product relies on this fragment.
+        """Return whether the product relies on this erasure-coded fragment, so that a fault must not destroy it.
 
-        The check treats all fragments on the disk as lost, because the entire disk may be destroyed.
+        The check treats all fragments on the same disk as lost, because the entire disk may be destroyed.
         """
         rows = self._fragment_rows(self._stripes.stripe_of[chunk_id])
         others = self.registered.keys() - {disk_id}
@@ -98,8 +98,8 @@ class StripeChecker(InvariantChecker):
 
     @override
     def _placement_disks(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
-        """Return the disk on which a fragment belongs: any placement disk of its stripe that no earlier fragment
-        uses."""
+        """Return the disk on which a fragment belongs: any of the disks that placement selects for its stripe, provided
+        that no earlier fragment of the stripe uses it."""
         stripe_id = self._stripes.stripe_of[chunk_id]
         active = [disk for disk in self.registered.values() if disk.state == "active"]
         free = [disk.disk_id for disk in rank_disks(stripe_id, active)[: self._stripes.scheme.disks]]

@@ -76,7 +76,8 @@ class Uploader:
 
     @asynccontextmanager
     async def _store_pending_chunks(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[StoredBody]:
-        """Store chunks and keep them pending during the context, like `api.core.data.writer.Writer.store`."""
+        """Store chunks and keep them pending (protected from garbage collection until their commit) during the context,
+        like `api.core.data.writer.Writer.store`."""
         assert self._shared is not None, "Uploader.run must be started before an upload"
         pending = PendingChunks(self._shared, scheme, space=1, trace_id="")
         renewal = trio.CancelScope()
@@ -84,7 +85,8 @@ class Uploader:
         try:
             await pending.check_enough_disks()
             slow = self._world.should_inject_fault(0.02)
-            # The uploads that skip this branch need no renewal of their chunks, or simulate a stalled writer.
+            # The uploads that skip this branch either need no renewal (which protects their chunks from garbage
+            # collection), or simulate a stalled writer.
             if slow and self._world.chance(0.5):
                 self._shared.nursery.start_soon(self._renew_pending_chunks, pending, renewal)
             await self._replicate_chunks(pending, chunk_ids, slow=slow)

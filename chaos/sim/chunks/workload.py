@@ -37,7 +37,8 @@ PAUSE_S = 0.15
 
 
 class Workload:
-    """The simulated clients of one API process. `buckets` has the names of all buckets except the archive."""
+    """The simulated clients of one API process. `buckets` has the names of all buckets except the archive bucket, which
+    holds the long-lived objects."""
 
     def __init__(
         self, world: World, meta: MetaCalls, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]

@@ -116,8 +116,9 @@ class Cluster(Environment):
     def _probe_for_new_acknowledgement(self, count: int) -> bool:
         """Return whether more than `count` commands were acknowledged. If not, make a client send another command.
 
-        The client's first command may fail with an unknown outcome, because the client's idea of the state machine's
-        time may be behind. The first response corrects that time.
+        The client's first command may fail with an unknown outcome, because the client computes its deadline from an
+        estimate of the state machine's clock, and that estimate may be behind. The first response corrects the
+        estimate.
         """
         if self.checker.counts["acknowledged commands"] > count:
             return True

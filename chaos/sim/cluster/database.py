@@ -53,7 +53,8 @@ class Snapshot(NamedTuple):
 
 
 class UndoableRows(MemoryRows):
-    """Rows that record their changes, as (key, value before, value after)."""
+    """Database rows that record their changes as (key, value before, value after), so that the changes can be
+    undone."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -37,8 +37,8 @@ PAUSE_PROBABILITY, PAUSE_S = 0.002, 1.5
 election."""
 
 RECONNECT_PROBABILITY = 0.01
-"""The probability that a direct reader, before a read, drops the published statuses (notices) of member processes that
-have exited."""
+"""The probability that a direct reader (a process that reads a member's database without the leader), before a read,
+drops the published statuses (notices) of member processes that have exited."""
 
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
@@ -73,8 +73,8 @@ class DirectReader:
         for slot, member in self._cluster.members.items():
             if member.process is not None:
                 self._processes.setdefault(slot, member.process)
-        # The query omits the chunk locations: a write to another key may add locations, and a reader needs only the
-        # locations from the object's own commit.
+        # The query omits the chunk locations: a write to another key that shares a chunk may add locations, and a
+        # reader needs only the locations from the object's own commit.
         command = self._random.choice(self._clients()).command
         match self._random.choice(command.operations) if isinstance(command, Transact) else command:
             case RenameObject(bucket, source_key, key):
@@ -167,8 +167,9 @@ class LocalMemberReader(DirectReader):
 
 
 class RemoteReader(DirectReader):
-    """A simulated API process that reads directly although its host has no member. It sends its query to a random
-    member, and requests the published statuses (notices) of other members. The calls arrive in any order."""
+    """A simulated API process that uses direct reads (reads that bypass the leader) although its host has no member. It
+    sends its query to a random member, and requests the published statuses (notices) of other members. The calls arrive
+    in any order."""
 
     _queried_process: Process
     _found: list[Notice | None]

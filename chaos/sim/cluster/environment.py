@@ -80,8 +80,9 @@ class Environment:
             {slot: SlotAssignment(initial_incarnation(slot)) for slot in self.slots[:founders]}
         )
         longest_s = 0.55 if self.colliding else Timings().election_timeout_max_s
-        # The leader fallback timeout is twice as long as in the product, so that a deposed leader that does not hear
-        # from its successor carries on for longer. No guarantee may depend on that leader stepping down.
+        # The leader fallback timeout (after which a leader without a majority steps down) is twice as long as in the
+        # product, so that a deposed leader that does not hear from its successor carries on for longer. No guarantee
+        # may depend on that leader stepping down.
         self.timings = Timings(election_timeout_max_s=longest_s, leader_fallback_s=2.0)
         self.limits = Limits(
             append_bytes_max=1 if self.scripted else draw.choice((512, 2 * KIB, 64 * KIB)),

@@ -44,7 +44,8 @@ JOURNAL = MEMBER_DIRECTORY / "journal"
 
 
 class Crash(Exception):
-    """Raised at a crash point to make the simulated process die there."""
+    """Raised at a crash point (a place in the code where a crash can be injected) to make the simulated process die
+    there."""
 
 
 class MemberProcess(HostedProcess, ABC):
@@ -70,7 +71,7 @@ class MemberProcess(HostedProcess, ABC):
             skim=True,
         )
         if member.flipped_bit is not None:
-            # A real member detects corruption in applied entries only when it reads them.
+            # A real member detects corruption in log entries that it has already applied only when it reads them again.
             self.journal.verify_segments_from_index(0)
         self.journal.attach_model(cluster.checker.journal_models[member.slot], cluster.checker)
         cluster.checker.on_journal_opened(member.slot, self.journal)
@@ -185,7 +186,8 @@ class Member[P: MemberProcess](Machine[P]):
         self.start()
 
     def crash(self) -> None:
-        """Stop the process at its scheduled crash point, and restart it after a random delay."""
+        """Stop the process at the point in the code where its crash was scheduled, and restart it after a random
+        delay."""
         self._stop_process()
         self.world.schedule(self.world.random_delay(RESTART_S), self._restart_after_crash)
 

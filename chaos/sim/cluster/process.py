@@ -105,8 +105,9 @@ class Process(MemberProcess):
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
     def status_for_remote_reader(self, applied: int) -> bytes:
-        """Return the encoded status (notice) that this member sends to a direct reader on another host, whose local
-        database has applied the log up to index `applied`."""
+        """Return the encoded status (notice) that this member sends to a direct reader (a process that reads a member's
+        database without the leader) on another host. That reader's database has applied the log up to index `applied`.
+        """
         return self._notices.encode(
             self.logic.status, applied, self.logic.unapplied.keys_changed_after_index(applied), 0.0, offered=True
         )

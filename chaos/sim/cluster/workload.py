@@ -163,7 +163,7 @@ class Workload:
         return RenameObject(bucket, source, self._random.choice(KEYS), condition=condition)
 
     def _random_transaction(self) -> AnyCommand:
-        """Return a random transaction on both buckets. Often one of its later operations is refused."""
+        """Return a random transaction on both buckets. Often an operation after the first is refused."""
         makers: tuple[Callable[[], Operation], ...] = (
             *(self._put, self._put, self._put_chunks, self._put_chunks, self._put_if_match, self._rename),
             lambda: DeleteObject(*self._random_bucket_and_key()),

@@ -33,7 +33,7 @@ class World:
 
     @property
     def wall_ms(self) -> int:
-        """The correct time, in milliseconds since the epoch."""
+        """The correct wall-clock time in the simulation, in milliseconds since the epoch."""
         return EPOCH_MS + int((self.now - START_S) * 1000)
 
     def schedule(self, delay_s: float, callback: Callable[..., None], *arguments: object) -> None:

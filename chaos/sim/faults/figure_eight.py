@@ -12,8 +12,8 @@ from chaos.sim.faults.scenario import POLL_S, Scenario
 
 
 class FigureEight(Scenario):
-    """Plays figure 8 of the Raft paper. Each append must carry only one entry, or the state of step (c) never
-    occurs."""
+    """Reproduces the scenario in figure 8 of the Raft paper. Each append message must carry only one log entry, or the
+    state of the figure's step (c) never occurs."""
 
     success_counter = "entries of earlier terms overwritten on a majority"
 
@@ -47,7 +47,7 @@ class FigureEight(Scenario):
         return False
 
     def _hold_frames_from_new_leader(self) -> None:
-        """Hold back everything that the new leader sends, while its votes still reach it."""
+        """Hold back everything that the new leader sends, while the votes for it still reach it."""
         self.hold_frames([self._successor], self.followers)
         self.partition(self._old, [self._successor])
         self.run_when_condition_holds(self._new_leader_has_own_entry, self._elect_member_with_old_entry)
@@ -73,8 +73,8 @@ class FigureEight(Scenario):
         return bool(self._again)
 
     def _voter_has_old_entry(self) -> bool:
-        """Return whether one of the members that voted for the second leader has received the old entry. At that moment
-        it has no entry of the new term yet."""
+        """Return whether one of the members that voted for the second leader (in figure 8 of the Raft paper) has
+        received the first leader's old log entry. At that moment it has no entry of the new term yet."""
         return any(self.last_index(slot) >= self._old_index for slot in self._voters)
 
     def _hold_back_leader_appends(self) -> None:

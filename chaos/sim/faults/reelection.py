@@ -14,10 +14,11 @@ entries, so the follower's delayed responses refer to the indexes of those new e
 
 
 class Reelection(Scenario):
-    """Deposes a leader and gets it elected again while a follower's responses from its first term are still in flight.
+    """Deposes a leader and gets it elected again while a follower's responses from the leader's first term are still in
+    flight.
 
-    It needs five members. With three, only a member that has the follower's entries can be elected, so no entries are
-    dropped.
+    It needs five members, because the log entries that the follower acknowledged must be overwritten in between. With
+    three, only a member that has these entries can be elected, so none are dropped.
     """
 
     success_counter = "leaders deposed and elected again"

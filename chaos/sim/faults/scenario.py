@@ -71,7 +71,7 @@ class Scenario(ABC):
     # ---- the state of the members
 
     def status(self, slot: int) -> CoreStatus | None:
-        """Return a member's Raft status after its last step, or None if the member is down."""
+        """Return a member's Raft status after the last step of its Raft core, or None if the member is down."""
         process = self.cluster.members[slot].process
         return None if process is None else process.logic.status
 

@@ -16,8 +16,8 @@ from chaos.sim.faults.slow_leader import SlowLeader
 from chaos.sim.faults.stale_reads import StaleReads
 
 KINDS_MAX = 8
-"""The maximum number of fault kinds in one seed. It is small so that each kind occurs often enough to overlap with
-itself."""
+"""The maximum number of fault kinds in one seed. It is small so that each kind occurs often enough for two faults of
+that kind to overlap."""
 
 LEADER_CHANCE = 0.3
 """The probability that a fault is aimed at the leader."""
@@ -67,7 +67,8 @@ class RaftFaultInjector:
     """Injects random faults into one simulated cluster. The seed picks a few kinds of faults."""
 
     def __init__(self, cluster: Cluster, scenarios: Sequence[str] = SCENARIOS) -> None:
-        """Pick the kinds of faults for this seed. A scripted cluster gets only the kinds in `scenarios`."""
+        """Pick the kinds of faults for this seed. A cluster that is configured for scripted scenarios gets only the
+        kinds in `scenarios`."""
         self.cluster = cluster
         self.world = cluster.world
         self.network = cluster.network
@@ -118,7 +119,7 @@ class RaftFaultInjector:
         return self.cluster.members[self.world.random.choice(self.cluster.slots)]
 
     def _random_hosts(self) -> tuple[int, int]:
-        """Return two different random hosts, at least one of which is a member."""
+        """Return two different random hosts, at least one of which is a metadata member."""
         one = self._random_member().slot
         other = self.world.random.choice([host for host in self._hosts() if host != one])
         return (one, other) if self.world.chance(0.5) else (other, one)
@@ -160,7 +161,8 @@ class RaftFaultInjector:
 
     @fault_kind("die soon")
     def schedule_member_crash(self) -> bool:
-        """Schedule a random member to crash at one of its next crash points."""
+        """Schedule a random member to crash at one of the next crash points (places in the code where a crash can be
+        injected) that it passes."""
         member = self._random_member()
         if member.process is None or member.crash_after is not None:
             return False
@@ -178,7 +180,7 @@ class RaftFaultInjector:
     def kill_during_sync(self) -> bool:
         """Kill a random member during its next sync, and cut its power during the first sync after its restart.
 
-        By then, the restarted process has read unsynced data from the page cache.
+        By then, the restarted process has read unsynced data from the page cache, and the power cut may lose that data.
         """
         return self._crash_during_sync(self._random_member(), power_cut=False)
 

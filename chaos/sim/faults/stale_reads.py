@@ -21,7 +21,8 @@ class StaleReads(Scenario):
     success_counter = "leaders deposed while clients were reading from them"
 
     def begin(self) -> None:
-        """Pick the clients that stay with the leader, and wait until only the leader knows of the last commit."""
+        """Pick the clients that stay connected to the leader, and wait until only the leader knows that the latest log
+        entry is committed."""
         self._clients_of_old_leader = self.world.random.sample(self.clients, len(self.clients) // 2)
         self.run_when_condition_holds(self._only_leader_knows_commit, self._cut_off_leader)
 

@@ -18,7 +18,8 @@ LATE_PERIODS = 8
 """The number of garbage collection rounds by which garbage, and a daemon's in-memory records of acknowledged puts, may
 outlast `horizon_s`.
 
-Lowering the reference counts, sampling, marking, deleting and forgetting each wait for a round.
+Each of these steps waits for a round: lowering the reference counts, sampling the metadata revision, marking the
+garbage, deleting it, and dropping the daemon's records.
 """
 
 _OBJECT_CHUNKS_MAX = 200

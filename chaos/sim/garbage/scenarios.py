@@ -1,7 +1,8 @@
 """Scenarios on three disks, each of which checks a few rules of garbage collection.
 
 Garbage that exists at the start is due for deletion after 30 seconds, and collection rounds are one second apart. The
-steward marks all garbage again every 60 seconds, so a scenario must check any other rule before then.
+steward marks all garbage again every 60 seconds, so a scenario that tests any other rule must finish its check within
+that time.
 """
 
 from collections.abc import Awaitable, Callable
@@ -47,8 +48,8 @@ async def check_garbage_on_offline_disk(site: GarbageCollectionCluster) -> None:
 
 
 async def check_slow_disk_delays_no_others(site: GarbageCollectionCluster) -> None:
-    """Check that a slow disk delays neither the other disks nor later garbage, and eventually deletes the garbage that
-    its full queue had to skip."""
+    """Check that a slow disk delays neither garbage collection on the other disks nor the deletion of later garbage,
+    and that it eventually deletes the garbage that was skipped while its queue was full."""
     site.delete_call_s[site.daemons[0]] = 15.0
     make_garbage(site, 3300)
     await trio.sleep_until(6)
@@ -59,7 +60,7 @@ async def check_slow_disk_delays_no_others(site: GarbageCollectionCluster) -> No
 
 
 async def check_deletion_backlog(site: GarbageCollectionCluster) -> None:
-    """Check that the disks work through a backlog of ten seconds of deletions with hardly any pause."""
+    """Check that the disks work through a backlog of deletions that takes ten seconds, with hardly any pause."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 1.0))
     make_garbage(site, 1000)
     await _expect_replica_counts(site, 48, [0, 0, 0])
@@ -67,7 +68,7 @@ async def check_deletion_backlog(site: GarbageCollectionCluster) -> None:
 
 async def check_horizon_during_slow_marking(site: GarbageCollectionCluster) -> None:
     """Check that the garbage collection horizon (the revision before which unreferenced chunks may be deleted) keeps
-    advancing while marking waits for slow disks."""
+    advancing while the marking of garbage waits for slow disks."""
     site.delete_call_s.update(dict.fromkeys(site.daemons, 15.0))
     make_garbage(site, 700)
     await trio.sleep_until(10)
@@ -90,7 +91,8 @@ async def check_backup_delays_deletion(site: GarbageCollectionCluster) -> None:
 
 
 async def check_daemon_restart(site: GarbageCollectionCluster) -> None:
-    """Check that a restarted daemon refuses deletions for `HORIZON_S`, and that the steward retries them afterwards."""
+    """Check that a restarted chunk daemon refuses to delete chunks for `HORIZON_S` (the garbage collection delay), and
+    that the steward retries the deletions afterwards."""
     await trio.sleep_until(30)
     make_garbage(site, 10)
     await trio.sleep_until(55)
@@ -100,7 +102,8 @@ async def check_daemon_restart(site: GarbageCollectionCluster) -> None:
 
 
 async def check_late_acknowledgement(site: GarbageCollectionCluster) -> None:
-    """Check that a replica is also deleted if it is registered after the collector has already passed its chunk."""
+    """Check that a replica of a garbage chunk is also deleted if it is registered in the metadata after the garbage
+    collector has already processed that chunk."""
     (chunk_id,) = make_garbage(site, 1)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 1000)
@@ -136,7 +139,7 @@ async def check_paused_cluster_deletes_nothing(site: GarbageCollectionCluster) -
 async def check_reuse_of_queued_garbage(site: GarbageCollectionCluster) -> None:
     """Check that garbage chunks survive if they are referenced again while they wait in a deletion queue.
 
-    The chunks stay in the queue until the garbage collection horizon has also passed the time of their reuse.
+    The chunks stay in the queue until their reuse is also older than the garbage collection delay (the horizon).
     """
     site.delete_call_s[site.daemons[0]] = 25.0
     ids = make_garbage(site, 300)
@@ -151,8 +154,8 @@ async def check_reuse_of_queued_garbage(site: GarbageCollectionCluster) -> None:
 async def check_late_deletion(site: GarbageCollectionCluster) -> None:
     """Check that a delayed deletion does not remove a chunk that was stored again.
 
-    The deletion arrives after the daemon has forgotten the new put, and after an old put of a chunk with the same id
-    prefix.
+    The deletion arrives after the chunk daemon has dropped its in-memory record of the new put, and after a delayed
+    older put of another chunk with the same id prefix.
     """
     ids, daemon = make_garbage(site, 1), site.daemons[0]
     await _expect_replica_counts(site, 38, [0, 0, 0])
@@ -167,8 +170,8 @@ async def check_late_deletion(site: GarbageCollectionCluster) -> None:
 
 
 async def check_surplus_replicas(site: GarbageCollectionCluster) -> None:
-    """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without waiting for the
-    periodic search for orphaned replicas."""
+    """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S` (the garbage collection
+    delay), without waiting for the periodic search for orphaned replicas."""
     site.scheme = Replicated(2)
     site.commit(SetScheme(BUCKET, site.scheme))
     site.put_object("kept", [chunk_id := site.world.random.randbytes(32)])

@@ -4,7 +4,8 @@
   versions.
 * order: when a target receives a change, it has received all earlier changes of that key, unless the feed's size limit
   has trimmed them.
-* delivery: a target eventually receives every change, or a gap that covers it. A blocking target never receives a gap.
+* delivery: a target eventually receives every change, or a gap (a report that changes were trimmed) that covers it. A
+  blocking target, whose undelivered changes must not be trimmed, never receives a gap.
 """
 
 from collections.abc import AsyncIterator, Iterator

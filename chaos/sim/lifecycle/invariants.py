@@ -56,7 +56,7 @@ class ExpirationModel:
         self._made_ms = made_ms
 
     def is_due(self, key: str, versions: list[Version], index: int) -> bool:
-        """Return whether a rule expires the version at `index` in the versions of a key."""
+        """Return whether a lifecycle rule expires the version at position `index` in the list of a key's versions."""
         version = versions[index]
         for rule in self._rules:
             expiration, old = rule.expiration or Expiration(), rule.noncurrent_version_expiration
@@ -105,7 +105,8 @@ class ExpirationModel:
 def _versions_that_determine_age(successor: Version, version: Version) -> list[Version]:
     """Return the versions whose ages decide when a noncurrent version expires.
 
-    Original dates from an import count only if the noncurrent version was itself imported.
+    An imported version keeps the date from its original store. Such dates are used only if the noncurrent version was
+    itself imported.
     """
     if version.arrived_ms:
         return [successor, version]

@@ -113,7 +113,8 @@ class Workload:
             await self._meta.commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
 
     async def _write_to_object_lock_bucket(self, _bucket: str, key: str) -> None:
-        """Put, copy or complete an object in the bucket with object lock, often with a lock of its own."""
+        """Put or copy an object, or complete a multipart upload, in the bucket with object lock. The request often
+        specifies its own lock."""
         bucket, chance = "locked", self._world.chance
         lock = Lock(self._random_retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
         if chance(0.3):

@@ -188,7 +188,7 @@ class Drive:
     def sync(self, inode: Inode | None) -> None:
         """Sync a file or a directory, or the entire drive if `inode` is None. Raises OSError if a sync failure is
         scheduled."""
-        # If true, this sync does not make durable what other threads write while it runs.
+        # If true, this sync does not make durable the data that other threads write while it runs.
         is_early = WORLD.random.random() < 0.3
         (self.begin_io_call if is_early else self.wait_for_sync)()
         if inode is not None and inode.dirty:

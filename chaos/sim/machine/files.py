@@ -164,7 +164,8 @@ def _pwritev(fd: int, buffers: Sequence[Buffer], offset: int) -> int:
 
 
 def _preadv(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
-    if flags and WORLD.random.random() < 0.3:  # simulates RWF_NOWAIT on a page that is not cached
+    # Simulates a read with RWF_NOWAIT that fails because the page is not cached.
+    if flags and WORLD.random.random() < 0.3:
         raise os_error(errno.EAGAIN)
     _maybe_fail_read(fd)
     return posix.preadv(fd, buffers, offset)

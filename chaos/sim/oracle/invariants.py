@@ -63,7 +63,7 @@ class InvariantChecker:
         """The highest log index that any member has applied."""
         self.membership = membership
         """The cluster membership according to the committed Raft log entries."""
-        # The membership that each member used after its last step.
+        # The cluster membership that each member used after the last step of its Raft core.
         self._active_memberships = dict.fromkeys(slots, membership)
         self._alone = len(slots) == 1
         self._leaders: dict[int, tuple[int, int]] = {}
@@ -81,7 +81,7 @@ class InvariantChecker:
     # ---- logs and elections
 
     def on_entry_added(self, entry: Entry, prev_term: int | None) -> None:
-        """Check log matching for an entry that a member has added to its log.
+        """Check Raft's Log Matching property for an entry that a member has added to its log.
 
         A single-member cluster is exempt: after a crash it may add a different entry at the same index, because no
         other member has seen the first.
@@ -178,7 +178,7 @@ class InvariantChecker:
             self.counts[f"committed changes: {type(change).__name__}"] += 1
         self._execute_entry_on_model(entry)
 
-    # ---- execution
+    # ---- execution of log entries
 
     def _execute_entry_on_model(self, entry: Entry) -> None:
         """Compute the expected results of a log entry with the reference model."""
@@ -203,8 +203,8 @@ class InvariantChecker:
         self._models.append((entry.index, model))
 
     def on_entries_executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
-        """Check that the entries that a member has executed are the committed ones, and that their results are
-        correct."""
+        """Check that the log entries that a member has applied to its state machine are the committed ones, and that
+        their results are correct."""
         for entry, encoded in zip(entries, results, strict=True):
             if entry.index > len(self.committed) or self.committed[entry.index - 1] != entry:
                 raise Violation(
@@ -243,7 +243,7 @@ class InvariantChecker:
     # ---- responses to clients
 
     def on_command_acknowledged(self, key: bytes, result: bytes) -> None:
-        """Check that the result that a client received is a result that its command really had."""
+        """Check that the result that a client received is one that an execution of its command really produced."""
         given = self._results_by_key.get(key, {})
         if result not in given:
             got, results = _decode_result.decode(result), [_decode_result.decode(one) for one in given]

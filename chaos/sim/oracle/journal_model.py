@@ -95,7 +95,8 @@ class JournalModel:
 
 
 class ModelCheckedJournal(Journal):
-    """The real journal, extended to report every change to its durability model in `twin`."""
+    """The real journal, extended to report every change to `twin`, the model of what the journal must keep across a
+    crash."""
 
     twin: JournalModel
     watch: JournalObserver

@@ -1,7 +1,7 @@
 """Adds transactions, renames and bucket snapshots to the reference model.
 
-A transaction runs on a copy of the model, which is discarded after a refusal. A snapshot is a copy of a bucket's
-objects.
+A transaction runs on a copy of the model, and the copy is discarded if the transaction is refused. A snapshot is a copy
+of a bucket's objects.
 """
 
 from typing import NamedTuple

@@ -1,7 +1,8 @@
 """Simulated object content without real bytes.
 
-A chunk is only an id. For each rewritten chunk, the simulator records the original chunk and the part key that encrypts
-it. Seals, uploads and acknowledgements use the product's own code.
+A chunk is only an id. For each rewritten chunk, the simulator records the original chunk and the key that encrypts its
+part of the object. Seals (the authentication data of encrypted parts), uploads and acknowledgements use the product's
+own code.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -24,7 +25,8 @@ from metaraft.protocol.model import Bucket, ChunkRef, ErasureCoded, Part, Scheme
 from metaraft.protocol.named_keys import WrappedKey
 
 type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
-"""Maps the id of a rewritten chunk to the id of its original chunk, and to its part key if it is encrypted."""
+"""Maps the id of a rewritten chunk to the id of its original chunk and, if it is encrypted, to the encryption key of
+its part of the object."""
 
 
 class SimulatedContent:
@@ -39,8 +41,8 @@ class SimulatedContent:
 
     @asynccontextmanager
     async def store_pending_chunks(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
-        """Store chunks, and yield them as pending. Some writers stall first, until their acknowledgements have
-        expired."""
+        """Store chunks, and yield them as pending (stored, but not yet committed to the metadata). Some writers stall
+        first, until the daemons' acknowledgements of these chunks have expired."""
         async with self._writer.open_pending_chunks(scheme, 1) as pending:
             for ref in chunks:
                 buffer = await self._buffers.acquire(SMALL_BYTES)
@@ -83,8 +85,8 @@ class SimulatedContent:
         paced: WaitForRateLimit,
         /,
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
-        """Rewrite a part by storing a new chunk for each of its chunks, and yield the new part and the pending
-        chunks."""
+        """Rewrite a part of an object by storing a new chunk for each of its chunks, and yield the new part and the
+        chunks that are not committed yet."""
         await paced(source.size)
         secret, compressed = (
             self._world.random.randbytes(32),

@@ -1,10 +1,10 @@
-"""Invariants of rewrites.
+"""Invariants of rewrites, which change how an object version is stored.
 
-* A rewrite command changes no usage, quota or feed. In a version, it changes only the body and the encryption.
+* A rewrite command changes no usage, quota or change feed. In a version, it changes only the body and the encryption.
 * A version decrypts to the same content after its body is swapped as before.
-* No disk deletes a file that the metadata references on that disk.
-* After all faults have stopped, every version reaches its target format, each file is on a disk of its storage class,
-  all counts are exact, and nothing else remains.
+* No disk deletes a replica or fragment that the metadata references on that disk.
+* After all faults have stopped, every version reaches its target format, each replica and fragment is on a disk of its
+  storage class, all reference counts are exact, and nothing else remains.
 """
 
 from collections.abc import Iterator, Sequence
@@ -87,7 +87,8 @@ class RewriteCheckingMetadata(SimulatedMetadata):
         return result
 
     def on_file_deleted(self, disk: Disk, file_id: bytes) -> None:
-        """Check that a file that a daemon has just deleted is not referenced on that disk."""
+        """Check that a replica or fragment that a daemon has just deleted is not referenced on that disk by the
+        metadata."""
         self._world.counts["deleted files"] += 1
         for scheme in schemes_with_chunk_rows(self.rows, 1):
             row = self.rows.get(chunk_key(1, scheme, file_id))

@@ -1,7 +1,7 @@
 """A metadata client that loses rewrite commands, and replays them later at the worst moment.
 
-A lost command is replayed between two commands on the same version, as a new command that bypasses the lease check.
-That is worse than any delayed message.
+A lost command is replayed between two commands on the same object version, as a new command that bypasses the check of
+the steward's lease. That is worse than any delayed message.
 """
 
 from collections import defaultdict

@@ -58,8 +58,8 @@ _RULE = {"Filter": {}, "Status": "Enabled", "Transitions": [{"Days": 0, "Storage
 _POOL = tuple(
     ChunkRef(sha256(bytes([number])).digest(), 0, size, size) for number, size in enumerate([MIB] * 20 + [KIB] * 5)
 )
-"""The chunks that objects are made of. There are so few that objects, unfinished rewrites and garbage often share
-them."""
+"""The chunks that simulated objects are made of. There are so few that the same chunk is often part of an object, of an
+unfinished rewrite and of the garbage."""
 
 type ClientOperation = Callable[[str, str], Awaitable[None]]
 """One client operation, which is called with a bucket name and a key."""
@@ -95,8 +95,8 @@ class Workload:
         return [self._run_operator, self._run_storage_class_operator]
 
     async def finish(self) -> None:
-        """Give all disks to the STANDARD class if it has too few for a bucket's erasure coding, because files that do
-        not fit are never moved.
+        """Give all disks to the STANDARD storage class if it has too few for a bucket's erasure coding, because
+        fragments that do not fit on the class's disks are never moved.
 
         The API refuses such an erasure coding scheme, but the simulated operators commit it directly.
         """
@@ -115,7 +115,8 @@ class Workload:
                 )
 
     async def _run_operator(self) -> None:
-        """Change the scheme, the compression or the encryption of a bucket at random intervals, until cancelled."""
+        """Change the redundancy scheme, the compression or the encryption of a bucket at random intervals, until
+        cancelled."""
         while True:
             await self._world.clock.sleep(20 * self._random.random())
             name, draw = self._random.choice(BUCKETS), self._random.random()
@@ -149,7 +150,8 @@ class Workload:
         return self._random.choice(("", "", "", "", *CLASSES))
 
     async def _random_part(self, name: str, storage_class: str) -> tuple[int, Part]:
-        """Return the id of a bucket, and a part of random chunks in the scheme of the bucket or the storage class."""
+        """Return the id of a bucket, and an object part of random chunks in the redundancy scheme of the bucket or the
+        storage class."""
         bucket, scheme = (await self._meta.read(GetBucket(name))).bucket, CLASSES.get(storage_class)
         scheme = bucket.scheme if scheme is None else replace(scheme, pool=CLASS_NAMES.index(storage_class))
         chunks = tuple(self._random.sample(_POOL, self._random.randint(1, 3)))

@@ -40,11 +40,13 @@ class SliceCheckingMetadata(SimulatedMetadata):
         super().__init__(world, lambda _keys, _command: None, SLICES_LEVEL - 1)
         self.sent: list[str] = []
         self.lease_holder = ""
-        self._epochs = [0] * SLICES  # for each slice of the keys, the epoch of its newest assignment to a steward
-        # Maps the epoch of each steward's assignment to its slices of the key space and the time of their last renewal.
+        # For each slice of the key space, the epoch (sequence number) of its newest assignment to a steward.
+        self._epochs = [0] * SLICES
+        # Maps the epoch (sequence number) of each steward's assignment to the assigned slices of the key space and the
+        # time of their last renewal.
         self._granted: dict[int, tuple[Share, int]] = {}
-        # The time at which each pending replication request finishes, keyed by object key and then by the epoch of the
-        # sending steward.
+        # The time at which each pending replication request finishes, keyed by object key and then by the epoch (the
+        # sequence number of the work assignment) of the sending steward.
         self._in_flight: defaultdict[str, dict[int, float]] = defaultdict(dict)
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:

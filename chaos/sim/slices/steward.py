@@ -20,7 +20,8 @@ from metaraft.protocol.slices import Share
 from metaraft.rows.lookups import feature_level
 
 OLD_RELEASE_STEWARD = "earlier"
-"""The name of the steward that behaves like an earlier release without slices."""
+"""The name of the steward that behaves like an earlier release, which does not divide the key space into slices among
+the stewards."""
 
 FAILING_STEWARD = "failing"
 """The name of the steward that always reports an error of the replication target."""
@@ -65,7 +66,8 @@ async def _idle_forever(_epoch: int) -> None:
 
 
 class _LevelCheckingClient(MetadataClient):
-    """A metadata client that refuses commands above the cluster's feature level, as the leader does."""
+    """A metadata client that refuses commands that need a higher feature level (version of the command set) than the
+    cluster has enabled, as the leader does."""
 
     async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:
         if command.level_min > feature_level(self._state.rows):

@@ -103,7 +103,8 @@ class PaddedRows(ChangeTrackingRows):
 def fill_cluster(
     rows: PaddedRows, hosts: Sequence[Sequence[Daemon]], mix: Sequence[ChunkClass], files: int, random: Random
 ) -> dict[bytes, int]:
-    """Store the chunks that have a file on the first disk, and pad the rows as if every disk had `files` files.
+    """Store the chunks that have a replica or fragment on the first disk, and pad the metadata rows as if every disk
+    had `files` replicas and fragments.
 
     Return the size of each replica and fragment by its id.
     """

@@ -146,8 +146,8 @@ class Drive:
         await self.run_background_calls([chunk_write_time_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
 
     async def run_background_calls(self, calls_s: Sequence[float], until: float = math.inf) -> None:
-        """Wait for the budget to allow background work, and then run disk operations that take the times in
-        `calls_s`."""
+        """Wait until the disk's budget for background work allows it, and then run disk operations that take the times
+        in `calls_s`."""
         async with self.budget.reserve_time_slice(until):
             for seconds in calls_s:
                 await self.disk.occupy_for_seconds(seconds)

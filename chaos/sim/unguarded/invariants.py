@@ -38,7 +38,7 @@ class PlainLibraryChecker:
             self._world.trace("!!", "{}: {}", invariant, self.broken[invariant])
 
     def on_entry_added(self, entry: Entry, prev: Entry | None) -> None:
-        """Check log matching for an entry that a member has added to its log."""
+        """Check Raft's Log Matching property for an entry that a member has added to its log."""
         command, index, term = entry
         found = command, prev[2] if prev is not None else None
         known = self._entries.setdefault((index, term), found)
@@ -56,7 +56,7 @@ class PlainLibraryChecker:
             self.record_violation("state machine safety", how, slot, entry[2], entry[1], known[2])
 
     def on_member_is_leader(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
-        """Check election safety and leader completeness for a member that is the leader of `term`."""
+        """Check Raft's Election Safety and Leader Completeness properties for a member that is the leader of `term`."""
         known = self._leaders.get(term)
         if known is None:
             self._leaders[term] = slot, pid

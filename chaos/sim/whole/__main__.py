@@ -127,7 +127,8 @@ def _remove_abandoned_folders() -> None:
 def _configure_seed_process() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent process may stop a seed early
         _set_handler(number, signal.SIG_IGN)
-    # PR_SET_PDEATHSIG; `make_parent_death_hook` would use the simulated calls.
+    # Sets PR_SET_PDEATHSIG directly, so that this process is signalled when its parent dies. `make_parent_death_hook`
+    # would use the simulated system calls.
     ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     faulthandler.register(signal.SIGXCPU)

@@ -1,4 +1,5 @@
-"""The simulated hosts of a seed. Each runs the command that a user would type, and runs it again whenever it exits."""
+"""The simulated hosts of one run. Each host runs the server command that a user would type, and runs it again whenever
+it exits."""
 
 import subprocess
 import sys

@@ -1,6 +1,7 @@
-"""Creates a fork of the cluster by running a copy of its drives.
+"""Creates a fork of the cluster (a second history that diverges from the original) by running a copy of its drives.
 
-A fault later swaps the forked contents into the weak drives, which are the drives that are allowed to lose data.
+A fault later replaces the contents of the weak drives, which are the drives that are allowed to lose data, with the
+contents from the fork.
 """
 
 import signal
@@ -22,7 +23,7 @@ _FORK_CLOCK_OFFSET_S = 600.0
 
 
 def run_forked_cluster(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
-    """Run a copy of all drives instead of the cluster, and then start the original again. Return the copy's resulting
+    """Stop the cluster, run a copy of all its drives, and then start the original again. Return the copy's resulting
     contents of the `weak` drives, which are the drives that faults may destroy.
 
     The copy is started several times, so that its Raft term is higher than the original's.

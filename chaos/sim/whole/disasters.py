@@ -16,7 +16,7 @@ MIRROR_CATCH_UP_S = 2.0
 """How long to wait for the metadata mirrors to catch up. It is twice the time by which a mirror may lag."""
 
 START_S = 5.0
-"""The time that a server gets to repair itself and to elect its leader."""
+"""The time that a server gets after its start to repair itself and to elect a metadata leader."""
 
 
 def backup(cluster: Cluster) -> None:
@@ -51,15 +51,17 @@ def _restore_objects_and_repair_backup(cluster: Cluster, saved: Path) -> None:
 
 
 def recovery(cluster: Cluster) -> None:
-    """Destroy the quorum, and run `trilith recover`.
+    """Destroy the quorum of metadata members, and run `trilith recover`.
 
-    A cluster of three hosts loses two of them. A single host loses the folders of all members, so that only its mirrors
-    remain.
+    A cluster of three hosts loses two of them. A single host loses the folders of all members, so that only its
+    metadata mirrors remain.
     """
     server = cluster.servers[0]
     WORLD.sleep(MIRROR_CATCH_UP_S)
     members = [one for drive in server.drives for one in drive.folder.glob("meta-*/") if len(cluster.servers) == 1]
-    expected = CommandExit.OK if members else CommandExit.INCOMPLETE  # the disks of the other hosts are missing
+    # With three hosts, `members` is empty, and the recovery is incomplete because the disks of the two lost hosts are
+    # missing.
+    expected = CommandExit.OK if members else CommandExit.INCOMPLETE
     _power_off_and_boot_first_host(cluster)
     for folder in members:
         shutil.rmtree(folder)

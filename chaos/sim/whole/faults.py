@@ -1,7 +1,7 @@
-"""The faults of a seed. Each kind repeats in its own thread, so faults of different kinds overlap.
+"""The faults of one simulated run (a seed). Each kind repeats in its own thread, so faults of different kinds overlap.
 
-Any number of hosts may be down, but only one failure zone loses synced data: the **weak** drive or host. So no fault
-excuses the loss of an acknowledged write.
+Any number of hosts may be down, but only one drive or host, called the **weak** one, loses synced data. The cluster
+must survive the loss of one failure zone, so no fault excuses the loss of an acknowledged write.
 """
 
 import math
@@ -60,7 +60,8 @@ class Faults:
         cluster."""
         if self.older_copy in self._kinds:
             self._copies["older copy"] = {drive: drive.copy_contents() for drive in self._weak_drives}
-            # A member can detect that it was rolled back only if another member has recorded its later progress.
+            # A member can detect that its drive was rolled back to an older copy only if another member has recorded
+            # the progress that it made after that copy.
             for number in range(2):
                 self._servers[0].run_command("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
                 WORLD.sleep(4)
@@ -81,8 +82,8 @@ class Faults:
             for member in filter(_is_member_folder_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
                     words = ["member", "replace", member.name, "--yes"]
-                # The other members have restarted since a fault replaced this member's drive with a forked copy of the
-                # cluster.
+                # The other members have restarted since a fault replaced this member's drive with the drive from a
+                # diverged copy of the cluster.
                 elif self._has_fork and f"process restart {member.name}" in reasons:
                     words = ["process", "restart", member.name]
                 else:
@@ -94,8 +95,8 @@ class Faults:
 
     @property
     def unreported_fork(self) -> str:
-        """A description of the problem if a fault has swapped in a forked copy that the status has not reported yet;
-        otherwise empty."""
+        """A description of the problem if a fault has replaced a drive's contents with those from a diverged copy of
+        the cluster (a fork), and the cluster status has not reported this yet; otherwise empty."""
         return "the status does not report the forked copy of the cluster" * self._has_fork
 
     def inject(self, seconds: float) -> None:
@@ -306,7 +307,8 @@ class Faults:
         if len(resting) == len(self._servers):
             WORLD.sleep(self._random_duration_s())
             self._record_fault("loss at rest", self._weak.host.name)
-            # Resets the flag, because the cluster has repaired the damage from the earlier faults.
+            # Resets the flag that marks a host as damaged, because the cluster has repaired the damage from the earlier
+            # faults.
             self._weak.is_damaged = False
             self.emptied()
 
@@ -434,7 +436,7 @@ class Faults:
             left = self._rng.randrange(3, counts[number])
             posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + PAGE_HEADER.size - 4)
 
-    # ---- keys
+    # ---- cluster keys
 
     def rotated_key(self) -> None:
         """Rotate the cluster key, and sometimes remove the old key. Either command may fail or be killed."""

@@ -151,8 +151,8 @@ class DurableObjectsClient:
 
 
 def _is_pack_record_unlisted(replica: Replica) -> bool:
-    """Return whether a corrupted record is still in its pack but invisible to listings. Like all bit rot, this is
-    detected only by a scrub."""
+    """Return whether a corrupted replica's record is still in its pack file but missing from the daemon's chunk
+    listings. Like all bit rot, this is detected only by a scrub."""
     if not (replica.is_packed and replica.path.exists()):
         return False
     return all((one.path, one.start) != (replica.path, replica.start) for one in list_replicas(replica.path.parents[1]))

@@ -135,13 +135,14 @@ def _replace_process_forking() -> None:
             raise Unavailable("NotChecked", str(error)) from error
 
     replace_in_all_modules(forks.preload_modules_for_fork, lambda: False)
-    # No exec is simulated; the supervisor restarts the process instead.
+    # An exec call is not simulated; the supervisor restarts the process instead.
     replace_in_all_modules(kept_ports.keep_ports_open, do_nothing)
     replace_attributes(isolation, _fork_and_read_response=in_fork)
 
 
 def _make_globals_process_local() -> None:
-    """Give each simulated process its own copy of the product's per-process module variables."""
+    """Give each simulated process its own copy of the product's module variables that a real process would not
+    share."""
     from structlog import _config
 
     from api.client import failover

@@ -64,8 +64,8 @@ INTERVAL_S = 0.3
 """The time between two operations of a client."""
 
 FALSE_OK_S = 20.0
-"""How long the cluster status may report `ok` while the drives lack a replica. This is twice the duration of the
-steward's lease."""
+"""How long the cluster status may report `ok` although a replica is missing from the drives. This is twice the duration
+of the steward's lease."""
 
 HEALED_S_MAX = 120.0
 """How long the cluster may take to heal. It is four times the scrub interval."""
@@ -73,8 +73,8 @@ HEALED_S_MAX = 120.0
 VIRTUAL_S_MAX = 4 * RECOVERY_TIMEOUT_S
 
 _FEATURES_CHECKED_AFTER_DISASTER = ("coded", "encrypted", "locked", "imported")
-"""The features that are checked again after a disaster. Their checks need no background work, which is paused after a
-disaster."""
+"""The features that are checked again after a simulated disaster and the recovery from it. Their checks need no
+background work, which is paused after a disaster."""
 
 type Step = Callable[[], Awaitable[None]]
 
@@ -183,8 +183,8 @@ async def _execute_plan(cluster: Cluster, plan: SeedPlan, seconds: float, servic
     _check_linearizability(cluster, load)
     await _wait_until_cluster_healed(cluster, kept, faults)
     if GROWTH in plan.faults:
-        # Empties a drive to test the cluster status, which has reported that the cluster survives the loss of any
-        # drive.
+        # The cluster status has reported that the cluster survives the loss of any drive, so this empties a drive to
+        # test that claim.
         await trio.to_thread.run_sync(faults.emptied)
         await _wait_until_cluster_healed(cluster, kept, faults)
     for _, check in clients:

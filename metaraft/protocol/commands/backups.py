@@ -1,8 +1,8 @@
 """Commands that record backups in the metadata. They require feature level 4.
 
 The cluster has one record for each backup **destination**. A running full backup holds back garbage collection: no
-chunk that was referenced at any time since its start is marked as garbage. If a progress report of a run is accepted,
-garbage collection has been held back without interruption since the run started.
+chunk that was referenced at any time since its start is marked as garbage. If the cluster accepts a backup's progress
+report, this proves that garbage collection has been held back without interruption since that backup started.
 """
 
 from typing import ClassVar
@@ -23,8 +23,8 @@ TEXT_CHARACTERS_MAX = 1000
 """The maximum length of a text in the record of a backup run. Longer texts are truncated."""
 
 BACKUP_REPORT_TIMEOUT_MS = 300_000
-"""How long a backup run may go without a progress report, in state time, before it counts as abandoned. The value is
-longer than a restart of all members."""
+"""How long a backup run may go without a progress report, on the metadata's clock (state time), before it counts as
+abandoned. The value is longer than a restart of all members."""
 
 RETRY_MS = 60_000
 RETRY_MS_MAX = 3_600_000
@@ -51,8 +51,8 @@ class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupRun(msgspec.Struct, frozen=True, array_like=True):
-    """One backup run, identified by the `revision` at which it started. `renewed_ms` is in state time, and the other
-    times are calendar timestamps.
+    """One backup run, identified by the `revision` at which it started. `renewed_ms` is on the metadata's clock (state
+    time), and the other times are calendar timestamps.
 
     A failed run has the `code` and `message` of its error. `outdated_ms` applies to metadata-only backups. It is the
     time at which an object in the backup was first rewritten, after which the backup references chunks that become

@@ -52,13 +52,14 @@ class SetSchedules(Command[Done], frozen=True, tag="set_schedules"):
 
 
 class EraseKey(Command[KeyErased], frozen=True, tag="erase_key"):
-    """Remove the deleted and overwritten versions of a key from all snapshots and from the history. Each command
-    removes one batch, oldest first.
+    """Remove the deleted and overwritten versions of an object key from all bucket snapshots and from the bucket's
+    history. Each command removes one batch, oldest first.
 
     Refused: InvalidKey; KeyInUse if the bucket still has a live version of the key that appears in a snapshot, or that
     is older than a deleted version. The live version must be deleted first, which object lock may forbid.
 
-    With a `revision`, only that deleted version is removed, because its content is lost. No checks apply in that case.
+    Passing a `revision` removes only that deleted version, without these checks. This is for a version whose content is
+    lost.
     """
 
     bucket: str

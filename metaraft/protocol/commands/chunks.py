@@ -10,8 +10,9 @@ from metaraft.protocol.results import ChunksConverted, GarbageChunk, GarbageDrop
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk daemon's acknowledgement that it has fsynced a chunk on the disk `disk_id`. `seen` is the newest revision
-    that the writer had read when it sent the chunk."""
+    """A chunk daemon's acknowledgement that it has fsynced a chunk on the disk `disk_id`. `seen` is the newest metadata
+    revision that the writer had read when it sent the chunk, which determines when garbage collection may delete the
+    chunk."""
 
     disk_id: bytes
     seen: int
@@ -38,10 +39,12 @@ class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddHolders(Command[Done], frozen=True, tag="add_holders"):
-    """Record additional disks that store referenced chunks, from acknowledgements that arrived after the commit.
+    """Record additional disks that store referenced chunks, from write acknowledgements that arrived after the object's
+    commit.
 
-    An acknowledgement is ignored if it is older than the garbage collection horizon, or if its chunk does not exist. In
-    this command and the following ones, the "chunks" of an erasure-coded scheme are its fragments.
+    An acknowledgement is ignored if its chunk does not exist, or if its metadata revision is below the garbage
+    collection cutoff (the horizon). In this command and the following ones, the "chunks" of an erasure-coded scheme are
+    its fragments.
     """
 
     scheme: Scheme
@@ -63,9 +66,9 @@ class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
 class DropSurplusReplicas(Command[Done], frozen=True, tag="drop_surplus"):
     """Remove surplus replicas from the rows of their chunks. The files are later deleted as orphans.
 
-    A replica is removed only if all disks in its `kept` are still registered holders of the chunk. From level 3 on,
-    those disks must also keep the chunk durable (`metaraft.protocol.zones`). Refused: BadCommand, InvalidScheme,
-    StaleSteward.
+    A replica is removed only if all disks in its `kept` are still recorded as storing the chunk. From feature level 3
+    on, those disks must also suffice to keep the chunk durable (`metaraft.protocol.zones`). Refused: BadCommand,
+    InvalidScheme, StaleSteward.
     """
 
     scheme: Scheme
@@ -99,8 +102,9 @@ class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
 
 
 class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
-    """Record that disks have deleted up to 1,000 garbage chunks under `horizon`. Each disk in a chunk's `holders` is
-    removed as by `DropHolder`. Refused: StaleSteward, BadCommand, InvalidScheme."""
+    """Record that disks have deleted up to 1,000 garbage chunks, using the metadata revision `horizon` as the garbage
+    collection cutoff. Each disk in a chunk's `holders` is removed from its replica locations, as by `DropHolder`.
+    Refused: StaleSteward, BadCommand, InvalidScheme."""
 
     horizon: int
     chunks: tuple[GarbageChunk, ...]
@@ -111,8 +115,8 @@ class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
 
 
 class ReleaseChunkReferences(Command[ReferencesReleased], frozen=True, tag="dereference"):
-    """Release up to `limit` (at most 1,000) chunk references that deleted objects still hold in trash rows. Refused:
-    StaleSteward."""
+    """Release up to `limit` (at most 1,000) chunk references that deleted objects still hold in trash rows, the
+    metadata rows that await cleanup. Refused: StaleSteward."""
 
     limit: int
     epoch: int = 0

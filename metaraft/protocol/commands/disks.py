@@ -55,8 +55,8 @@ class RenameZone(Command[Done], frozen=True, tag="rename_zone"):
 
 
 class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
-    """Remove a disk, so that its replicas and acknowledgements stop counting. `others` lists the disks whose replicas
-    make the removal safe, as in `ReplaceDisk`.
+    """Remove a disk from the cluster, so that its replicas and write acknowledgements stop counting toward durability.
+    `others` lists the disks whose replicas make the removal safe, as in `ReplaceDisk`.
 
     With `restore` the command undoes the removal of a disk instead. The restored disk is draining, or active if
     `active` is set. Refused: NoSuchDisk, DisksChanged.
@@ -71,8 +71,8 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
 
 
 class RecordDiskDown(Command[Done], frozen=True, tag="note_down"):
-    """Record the state time since which a disk's daemon has been unresponsive. None means that the daemon responds
-    again. Refused: NoSuchDisk, StaleSteward."""
+    """Record since when a disk's daemon has been unresponsive, on the metadata's clock (state time). None means that
+    the daemon responds again. Refused: NoSuchDisk, StaleSteward."""
 
     disk_id: bytes
     since_ms: int | None

@@ -87,12 +87,12 @@ class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
 
 
 class TrimFeed(Command[TrimDone], frozen=True, tag="trim_feed"):
-    """Delete up to `TRIMMED_CHANGES_MAX` of the oldest changes of a feed.
+    """Delete up to `TRIMMED_CHANGES_MAX` of the oldest changes of a change feed.
 
     A change is deleted if it is older than `retention_ms` and all subscriptions have received it, or if its `offset` is
     below `offset_min`. A subscription that loses a change in this way gets a `FeedGap`. If the subscription has
-    `blocks` set, the change is kept and the feed becomes full instead. A feed that is off is removed together with its
-    last change. Refused: StaleSteward.
+    `blocks` set, the change is kept and the feed is marked as full instead, so the bucket refuses writes. A disabled
+    feed is removed together with its last change. Refused: StaleSteward.
     """
 
     bucket_id: int

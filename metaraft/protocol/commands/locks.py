@@ -19,10 +19,10 @@ class SetBucketLock(Command[Done], frozen=True, tag="set_bucket_lock"):
 
 
 class SetRetention(Command[ObjectDone], frozen=True, tag="set_retention"):
-    """Replace or remove (None) the retention of the current version, or of the version `which`.
+    """Replace or remove (None) the Object Lock retention of the current version, or of the version `which`.
 
-    A retention that has not ended may only be extended, unless `bypass` overrides its mode GOVERNANCE. The result and
-    the refusals are those of SetTags, plus NoObjectLock, InvalidRetentionPeriod and ObjectLocked.
+    A retention that has not ended may only be extended, unless its mode is GOVERNANCE and `bypass` is set. The result
+    and the refusals are those of SetTags, plus NoObjectLock, InvalidRetentionPeriod and ObjectLocked.
     """
 
     bucket: str

@@ -14,7 +14,7 @@ KEY_VERSIONS_MAX = 16
 """The maximum number of versions of one named key that can be in use."""
 
 KEY_USERS_MAX = 100
-"""The maximum number of users that one named key can list."""
+"""The maximum number of users that can be allowed to use one named (KMS) encryption key."""
 
 REWRAPS_MAX = 256
 """The maximum number of object keys that one `RewrapKeys` replaces, which bounds the time to apply it."""
@@ -88,8 +88,8 @@ class Rewrap(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RewrapKeys(Command[Done], frozen=True, tag="rewrap_keys"):
-    """Replace the wrapped object keys of versions and uploads, including locked versions. A replacement is skipped if
-    its row has changed, or if its named key cannot be used."""
+    """Replace the wrapped (encrypted) object keys of versions and uploads, including versions under Object Lock. A
+    replacement is skipped if its row has changed, or if the named (KMS) key that wraps it cannot be used."""
 
     rewraps: tuple[Rewrap, ...]
     epoch: int = 0

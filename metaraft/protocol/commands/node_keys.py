@@ -1,4 +1,4 @@
-"""Commands on the registry of node keys, and on the files that all hosts share."""
+"""Commands on the registry of the nodes' public keys, and on the key and settings files that all hosts share."""
 
 import msgspec
 
@@ -20,10 +20,10 @@ class SetRegistry(Command[Done], frozen=True, tag="set_register"):
 
 
 class SetSharedFiles(Command[Done], frozen=True, tag="set_shared_files"):
-    """Replace the files that all hosts share with their next revision.
+    """Replace the encrypted files that all hosts share with their next revision.
 
-    Refused: TrustChanged if another update was committed first, or if the recipients of the files differ from the
-    recipients in the registry.
+    Refused: TrustChanged if another update was committed first, or if the host keys for which the files are encrypted
+    (their recipients) differ from those in the node key registry.
     """
 
     files: SharedFiles

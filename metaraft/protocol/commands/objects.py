@@ -169,8 +169,8 @@ class DeleteObjects(Command[ObjectsDeleted], frozen=True, tag="delete_objects"):
     """Apply up to `DELETIONS_MAX` deletions in order. Each works like a `DeleteObject` and has its own result.
 
     None is a placeholder for a deletion that the caller omits, so that the other deletions have the same index in each
-    attempt. A deletion whose `access` has changed is omitted too, and so are the later deletions of the same key.
-    Refused: NoSuchBucket, BadCommand.
+    attempt. A deletion is also skipped if the version's owner, ACL or tags (`access`) have changed since it was
+    authorized, and so are the later deletions of the same key. Refused: NoSuchBucket, BadCommand.
     """
 
     bucket: str

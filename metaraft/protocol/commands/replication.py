@@ -13,7 +13,8 @@ RULES_BYTES_MAX = 960 * KIB
 """The maximum size of a bucket's encoded replication rules. The rules must fit into one command."""
 
 LINK_SCAN_ROWS_MAX = 250
-"""The maximum number of versions that one `AdvanceLink` examines, which bounds the time to apply it."""
+"""The maximum number of object versions that one `AdvanceLink` command examines for replication, which bounds the time
+to apply the command."""
 
 
 class SetReplication(Command[Done], frozen=True, tag="set_replication"):
@@ -98,7 +99,8 @@ class RecordLinkError(Command[Done], frozen=True, tag="note_link_error"):
 
 class RequeueKey(Command[Done], frozen=True, tag="recheck_key"):
     """Put the newest replicated version of a key back into the replication backlog. A steward that has been replaced
-    sends this command if one of its requests may have reached the target late, so the command has no epoch."""
+    sends this command if one of its requests may have reached the target late. The command therefore has no lease
+    epoch, whose check would reject that steward."""
 
     link: int
     key: str
@@ -157,8 +159,8 @@ class VerifyLinks(Command[Done], frozen=True, tag="verify_links"):
 
 
 class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
-    """A version that must be replicated again. If `replica_id` is set, only the version's tags and lock must be sent to
-    that existing replica."""
+    """An object version that must be replicated to the target bucket again. If `replica_id` is set, the target already
+    has that copy, and only the version's tags and Object Lock settings must be sent."""
 
     key: str
     revision: int
@@ -166,8 +168,9 @@ class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RecordVerificationStep(Command[Done], frozen=True, tag="note_verified"):
-    """Record one step of the verification of a replication link. The step is ignored if the verification's `turn` has
-    changed meanwhile. `unsendable` is the value of the link's counter before the step. Refused: StaleSteward."""
+    """Record one step of the verification of a replication link (a bucket and one of its targets). The step is ignored
+    if the verification's `turn` has changed since the step began. `unsendable` is the value that the link's counter of
+    that name had before the step. Refused: StaleSteward."""
 
     link: int
     turn: int

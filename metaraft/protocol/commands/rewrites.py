@@ -72,9 +72,9 @@ class StagePart(Command[Done], frozen=True, tag="stage_part"):
 
 
 class Rewrite(Command[Done], frozen=True, tag="rewrite"):
-    """Finish a rewrite: replace the content of a version with its complete draft `attempt`, or replace an inline body
-    with `inline`. A version that is being encrypted gets the `encryption`. Its other attributes do not change, and
-    object lock does not prevent the rewrite.
+    """Finish rewriting an object version: replace its content with the completed new copy (the draft) `attempt`, or
+    replace an inline body with `inline`. A version that is being encrypted gets the `encryption`. Its other attributes
+    do not change, and object lock does not prevent the rewrite.
 
     Also refused: DraftChanged, BadBody, an unusable named key; NotDurable if the draft has lost too many disks, which
     discards the draft.

@@ -26,11 +26,11 @@ class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
 class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
     """Acquire or renew the steward's lease and its share of the background work in one command.
 
-    `lease_epoch` works like the epoch of `AcquireLease`. `epoch` identifies the share to renew; a steward without a
-    share gets its first share. The share does not change while `is_working` is set. Refused: BadCommand.
+    `lease_epoch` works like the epoch of `AcquireLease`. `epoch` identifies the share to renew; a steward that has none
+    is assigned one. The share does not change while `is_working` is set. Refused: BadCommand.
 
-    An idle steward sends `rest_ms`, which extends its lease and its share by that time. A renewal without `rest_ms`
-    cancels this extension for all stewards.
+    An idle steward sends `rest_ms`, which makes its lease and its share valid for that much longer. A renewal without
+    `rest_ms` cancels this extension for all stewards.
     """
 
     holder: str
@@ -127,7 +127,8 @@ class ResumeCluster(Command[Done], frozen=True, tag="resume"):
 
 
 class Touch(Command[Done], frozen=True, tag="touch"):
-    """Write a log entry that changes nothing. It advances state time and proves that a majority commits."""
+    """Write a log entry that changes no data. It advances the metadata's clock (state time), and proves that a majority
+    of the members can commit."""
 
     padding: bytes = b""
 

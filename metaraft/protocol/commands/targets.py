@@ -7,8 +7,8 @@ from metaraft.protocol.targets import (
 
 
 class SetTarget(Command[Done], frozen=True, tag="set_target"):
-    """Create a target if its `revision` is 0. Otherwise replace the target with that name and revision; delivery for
-    its subscriptions then restarts with the new settings.
+    """Create a notification or replication target if its `revision` is 0. Otherwise replace the target with that name
+    and revision; delivery for its subscriptions then restarts with the new settings.
 
     Refused: InvalidArgument, TargetExists, TooManyTargets, NoSuchTarget, TargetChanged.
     """

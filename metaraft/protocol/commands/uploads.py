@@ -110,8 +110,8 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     condition: Condition = Condition()
     list_tag: bytes = b""
     sealed_checksums: bytes = b""
-    """Together with `list_tag`, the values that are added to the `Encryption` of an encrypted upload when it
-    completes."""
+    """The encrypted checksums that, together with `list_tag`, are added to the `Encryption` of an encrypted upload when
+    it completes."""
     original: OriginalAttributes | None = None
     """The attributes that an imported version keeps from its source store, as in `PutObject`. If the key already has
     that version, the upload is discarded."""
@@ -128,8 +128,9 @@ class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
     """Abort a multipart upload and discard its parts.
 
     `made_before_ms` restricts the command to abandoned uploads. It is then refused (NotStale) if the upload was not
-    created before that state time. It is also refused (NotStale) if `lifecycle` differs from the bucket's value,
-    because lifecycle rules take precedence. Refused: NoSuchBucket, NoSuchUpload, NotStale, StaleSteward.
+    created before that time on the metadata's clock. It is also refused (NotStale) if `lifecycle` differs from the
+    bucket's value, because lifecycle rules take precedence. Refused: NoSuchBucket, NoSuchUpload, NotStale,
+    StaleSteward.
     """
 
     bucket: str

@@ -41,7 +41,8 @@ from metaraft.protocol.iam.model import Entity
 
 ACCESS_CHANGES_MAX = 1024
 """The number of recent access rule changes that are kept, which is about the number of requests that one API process
-has in progress. This limit and the hash of a subject are part of the storage format."""
+has in progress. This limit is part of the storage format, as is the hash that identifies the changed user, key or
+bucket."""
 
 type Subject = int
 
@@ -98,8 +99,8 @@ def _hash_subject(kind: str, account: str, name: str) -> Subject:
 
 
 class AccessChanges:
-    """The recent changes of access rules: the current access `revision`, and the subject that each preceding revision
-    has changed, oldest first. Immutable."""
+    """The recent changes of access rules: their current `revision`, and the user, key, bucket or other subject that
+    each preceding revision has changed, oldest first. Immutable."""
 
     def __init__(self, revision: int = 0, subjects: Subjects = ()) -> None:
         self.revision = revision

@@ -56,8 +56,8 @@ BUCKET_OWNERSHIP = "ownership"
 BUCKET_PUBLIC_ACCESS_BLOCK = "public_access_block"
 
 ACCESS_SETTINGS = (BUCKET_POLICY, BUCKET_ACL, BUCKET_OWNERSHIP, BUCKET_PUBLIC_ACCESS_BLOCK)
-"""The names of the bucket settings that affect authorization. `SetBucketSetting` raises the access revision when one of
-them changes. The API defines their content."""
+"""The names of the bucket settings that affect authorization. When one of them changes, `SetBucketSetting` raises the
+access revision, which invalidates cached access rules. The API defines their content."""
 
 
 # ---- IAM

@@ -90,8 +90,8 @@ type QueryResult = (
 
 
 class QueryRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A query as it is sent to a member. `access_revision` is the highest access revision that the client has seen, or
-    0."""
+    """A query as it is sent to a member. `access_revision` is the newest version of the access rules that the client
+    has seen, or 0."""
 
     space: int
     query: AnyQuery

@@ -15,11 +15,13 @@ class HoldersFound(msgspec.Struct, frozen=True, tag="holders_found"):
 
 
 class OrphansFound(msgspec.Struct, frozen=True, tag="strays_found"):
-    """The queried chunks that are orphans on the disk, and the garbage collection horizon at the same moment.
+    """The queried chunks that are orphans on the disk (no row lists the disk for them), and the garbage collection
+    horizon at the same moment.
 
     The disk may delete the orphans under this horizon, because any row that lists the disk later is based on an
     acknowledgement at or above the horizon. `needed` has the orphans whose chunks are still referenced, each with the
-    number of replicas that the chunk should have and with its holders. `known` has the orphans whose chunks have a row.
+    number of replicas that the chunk should have and the disks that store it. `known` has the orphans whose chunks have
+    a row.
     """
 
     chunk_ids: tuple[bytes, ...]
@@ -216,7 +218,8 @@ class CountGarbage(Query[GarbageCounted], frozen=True, tag="count_garbage"):
 
 
 class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
-    """Read the current revision, the garbage collection horizon and the disks of the space.
+    """Read the current revision, the garbage collection horizon and the disks of the space (the cluster's set of
+    buckets and chunks).
 
     `known_disks` is the `disks_version` of an earlier response, or 0. If the disks still have that version, the
     response omits them.

@@ -53,10 +53,10 @@ class SourceTargetPair(msgspec.Struct, frozen=True, array_like=True):
 class JobPairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     """One page of the keys that a job must change, at most as many as one `AdvanceJob` may change.
 
-    `unchanged` counts the equal keys between them. `until` is the last key that was examined, or None on the last page.
-    `source` is the name under which the source is read: its bucket name, or the alias of its point. `origin` is the
-    source bucket, and `target` is the bucket that the keys were compared with. `is_limited` means that a quota applies,
-    so the forecast must be continued.
+    `unchanged` counts the keys between them that are equal in source and target. `until` is the last key that was
+    examined, or None on the last page. `source` is the name under which the source is read: its bucket name, or the
+    alias of its snapshot or point in time. `origin` is the source bucket, and `target` is the bucket that the keys were
+    compared with. `is_limited` means that a quota applies, so the forecast of the job's quota usage must be continued.
     """
 
     source: str

@@ -35,7 +35,8 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LifecycleTotals(msgspec.Struct, frozen=True, array_like=True):
-    """The totals of all lifecycle scans in a space. `changed_ms` is the time at which a scan last made progress."""
+    """The totals of all lifecycle scans in a space (metadata partition). `changed_ms` is the time at which a scan last
+    made progress."""
 
     changed_ms: int = 0
     rows: int = 0

@@ -44,7 +44,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
-    """As many of the requested parts as fit in one response, and the holders of their chunks."""
+    """As many of the requested parts as fit in one response, and the disks that store their chunks."""
 
     parts: tuple[UploadedPart, ...]
     holders: dict[bytes, tuple[bytes, ...]] = {}
@@ -176,8 +176,8 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     """A filter that omits keys for which no lifecycle rule can be due. It is ignored with a delimiter, in a snapshot
     alias, and by members that do not support level 6."""
     last_key: str = ""
-    """If not empty, the last key to list. It is ignored in a snapshot alias, and by members that do not support level
-    6."""
+    """If not empty, the last key to list. It is ignored when a snapshot is listed through its bucket alias, and by
+    members that do not support feature level 6."""
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):

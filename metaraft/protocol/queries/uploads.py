@@ -16,7 +16,7 @@ class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
     follow.
 
     For each part with encrypted checksums, `chunks` maps the part number to its chunk references. They are needed to
-    open the part's `seal` (its encrypted key and digests), which authenticates them.
+    decrypt the part's `seal` (its encrypted key and digests), because the seal also authenticates the references.
     """
 
     bucket: Bucket

@@ -29,7 +29,8 @@ def recompute_counters(
 ) -> None:
     """Recompute all chunk reference counts, usage counters and quotas from the salvaged versions and uploads.
 
-    Temporary scratch rows mark the parts that are in use, and the chunks whose holders are unknown.
+    Temporary scratch rows mark the parts that are in use, and the chunks for which it is unknown which disks store
+    them.
     """
     _reset_counters(rows, counters, buckets)
     for key, value in rows.scan_prefixes(Kind.VERSION, Kind.PAST):
@@ -143,10 +144,10 @@ def _find_disks_of_lost_chunk_rows(rows: SalvageDatabase, counters: Counters, ho
 
 
 def _drop_unused_rows(rows: SalvageDatabase, revision: int) -> None:
-    """Delete the rows of unused parts and stripes, and queue unreferenced chunks for garbage collection.
+    """Delete the rows of unused parts and erasure-coded stripes, and queue unreferenced chunks for garbage collection.
 
-    The fragment rows of an unused stripe may be incomplete, so they are deleted, and the files are collected as
-    orphans.
+    The fragment rows of an unused stripe may be incomplete, so they are deleted. The fragment files on the disks are
+    then garbage collected as orphans.
     """
     for key, _ in rows.scan_prefixes(Kind.PART, Kind.PART_CHUNKS):
         if rows.get(SCRATCH_PREFIX + schema.kind_prefix(Kind.PART) + key[1:]) is None:

@@ -30,11 +30,11 @@ class LossFinding(NamedTuple):
 
 
 class BlockedFinding(NamedTuple):
-    """A report that a salvage has blocked or hidden something for safety.
+    """An entry in a salvage's report about something that it has blocked or hidden for safety.
 
-    The kind `object` is hidden by the delete marker with the `revision`. The kind `copy` is a possibly outdated version
-    that was moved to a lost-and-found bucket, and `previous` is its original name. For the kind `bucket`, `previous` is
-    its previous policy.
+    For the kind `object`, the object is hidden by the delete marker with the `revision`. The kind `copy` is a possibly
+    outdated version that was moved to a lost-and-found bucket, and `previous` is its original name. For the kind
+    `bucket`, `previous` is the bucket's previous policy.
     """
 
     kind: Literal["bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock"]

@@ -115,7 +115,8 @@ class CommandAffectedRanges:
             case iam.RemoveUser() | iam.JoinAccount():
                 yield single_key_range(user_key(command.name))
             case _ if type(command).__module__ == iam.__name__ and not isinstance(command, _ADDITIVE_IAM_COMMANDS):
-                # Marking all inline policies as possibly lost blocks all users, groups and roles.
+                # Marking all inline policies as possibly lost makes the salvage deny access to all users, groups and
+                # roles.
                 yield prefix_range(kind_prefix(Kind.INLINE_POLICY))
 
     def _ranges_of_job_steps(self, command: jobs.AdvanceJob | jobs.RenamePrefix) -> Iterator[KeyRange]:

@@ -46,7 +46,7 @@ class Gaps:
         self._add_or_remove(keys, 1)
 
     def intersection(self, keys: KeyRange) -> list[KeyRange]:
-        """Return the intersections of the gaps with the range `keys`."""
+        """Return the intersections of the gaps (key ranges whose rows are unknown) with the range `keys`."""
         start, stop = keys
         low, high = bisect_right(self._edges, start), bisect_left(self._edges, stop)
         edges = [start] * (low % 2) + self._edges[low:high] + [stop] * (high % 2) if start < stop else []

@@ -1,8 +1,8 @@
 """Merges the surviving rows of damaged sources into one backup file. All functions block, and no source is modified.
 
 The database copies are processed from the oldest to the newest. Replaying the log advances the rows collected so far to
-the position of the next copy, where they fill that copy's gaps. Without such a log they are doubtful, unless the copy's
-set hash confirms them.
+the position of the next copy, where they fill that copy's gaps (lost key ranges). Without such a log these rows count
+as possibly outdated (doubtful), unless the copy's hash over all rows confirms them.
 """
 
 import shutil
@@ -183,7 +183,8 @@ class _SalvageMerge:
             if row.key[0] != Kind.LOCAL:
                 rows.put(row.key, row.stored[:-4])
         if rows.set_hash != copy.set_hash:
-            # The checksum is wrong although no row is missing, so some page is outdated, as after a lost write.
+            # The checksum of all rows is wrong although no row is missing, so some page is outdated, as after a lost
+            # write.
             if not rows.gaps:
                 rows.gaps.add(ALL_ROWS)
             _fill_gaps_from_older_copy(rows, older)

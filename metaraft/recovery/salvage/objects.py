@@ -1,7 +1,7 @@
-"""Decides which salvaged versions are kept, and hides the versions that may not be the newest of their keys.
+"""Decides which salvaged object versions are kept, and hides the versions that may not be the newest of their keys.
 
-A doubtful version is moved to a bucket that only root can access, because it may have been deleted, replaced or
-restricted.
+A version whose row may be outdated is moved to a bucket that only root can access, because it may have been deleted,
+replaced or restricted since.
 """
 
 from collections.abc import Iterator
@@ -48,8 +48,9 @@ def new_delete_marker(bucket: Bucket, revision: int, date_ms: int) -> Version:
 def remove_possibly_outdated_versions(
     rows: SalvageDatabase, counters: Counters, buckets: dict[int, Bucket], report: FindingReporter
 ) -> dict[int, Bucket]:
-    """Remove the object versions and uploads that are incomplete or possibly outdated, and mark their keys as unknown.
-    Possibly outdated versions that are complete move to new lost-and-found buckets, which are returned by id."""
+    """Remove the object versions and uploads that are incomplete or possibly outdated, and mark their row keys as
+    unknown (gaps). Possibly outdated versions that are complete move to new lost-and-found buckets, which are returned
+    by id."""
     aside: dict[int, Bucket] = {}
     first_new = counters.state.next_bucket_id
     for key, value in rows.scan_prefixes(Kind.VERSION, Kind.PAST):

@@ -1,4 +1,5 @@
-"""Turns rows with gaps into a consistent database, following `metaraft.recovery.salvage.rules`. All functions block."""
+"""Turns salvaged rows with gaps (key ranges whose rows are lost) into a consistent database, following
+`metaraft.recovery.salvage.rules`. All functions block."""
 
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -51,12 +52,13 @@ def recreate_essential_rows(rows: SalvageDatabase, host: RecoveryHostInfo) -> No
         for disk in host.disks:
             if (key := disk_key(disk.disk_id)) in rows.gaps and rows.get(key) is None:
                 rows.store(key, disk)
-        # A replay cannot detect that a command needs a lost disk row, because disks are read from a cache.
+        # Replaying the log cannot detect that a command needs a lost disk row, because commands read the disks from a
+        # cache instead of the rows.
         skip_revisions(rows)
 
 
 def make_consistent(rows: SalvageDatabase, host: RecoveryHostInfo, report: FindingReporter) -> None:
-    """Turn incomplete salvaged rows into a consistent database, and report what was lost or blocked.
+    """Turn incomplete salvaged rows into a consistent database, and report what was lost and where access was blocked.
     `recreate_essential_rows` must have been called first."""
     for kind in row_kinds_with_loss_handling(LossHandling.DROPPED) | row_kinds_with_loss_handling(
         LossHandling.INDEXED

@@ -85,7 +85,8 @@ class _GapTrackingRows:
     def get(self, key: bytes) -> bytes | None:
         if key in self._rows.gaps:
             if key[0] in _USAGE_KINDS:
-                # A placeholder for a lost counter, large enough for any subtraction; recomputed later.
+                # A placeholder for a lost counter, large enough that no subtraction makes it negative. The real value
+                # is recomputed later.
                 return _LARGE_SUM
             self.kinds_read_in_gaps.add(key[0])
         return self._rows.get(key)

@@ -17,8 +17,8 @@ class LossHandling(enum.Enum):
     """Primary data that cannot be rebuilt. A possibly outdated row is dropped, because it may grant or do something
     that was revoked."""
     GUARDED = enum.auto()
-    """Primary data that cannot be rebuilt. A possibly outdated row is kept, and whatever depends on it is blocked or
-    moved to a lost-and-found bucket."""
+    """Primary data that cannot be rebuilt. A possibly outdated row is kept, and access to whatever depends on it is
+    blocked, or that data is moved to a lost-and-found bucket."""
 
 
 class LossRule(NamedTuple):
@@ -38,8 +38,8 @@ _COUNTED, _INDEXED, _GUARDED = (
 LOSS_RULES: dict[Kind, LossRule] = {
     # Cluster-wide rows, handled by `metaraft.recovery.salvage.repair` and `metaraft.backup.restore`.
     Kind.LOCAL: _COUNTED,
-    Kind.STATE: _COUNTED,  # if lost, no retention expires until the clock is confirmed
-    Kind.SPACE: _COUNTED,  # if lost, revisions continue above all used revisions
+    Kind.STATE: _COUNTED,  # if this row is lost, no retention period expires until the cluster clock is confirmed
+    Kind.SPACE: _COUNTED,  # if this row is lost, new revisions start above all revisions that were used
     Kind.RESULTS: _COUNTED,
     Kind.STEWARDSHIP: _COUNTED,
     Kind.SHARES: _COUNTED,
@@ -50,16 +50,16 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.UNDER_REPLICATED: _COUNTED,
     Kind.REPAIR: _COUNTED,
     Kind.SLICE_SCAN: _COUNTED,
-    # The host's disks are registered again.
+    # The rows of this host's disks are recreated by registering the disks again.
     Kind.DISK: LossRule(LossHandling.GUARDED, "the states and storage classes of disks"),
     # Each object version stores a copy of its storage class.
     Kind.CLASS: LossRule(LossHandling.GUARDED, "unused storage classes"),
-    # Replication and notifications to a lost target are dropped with it.
+    # If a target's row is lost, the replication and the notifications to that target are dropped too.
     Kind.TARGET: LossRule(LossHandling.DROPPED, "targets"),
     Kind.EDGE: LossRule(LossHandling.DROPPED, "edges"),
     Kind.BACKUP: LossRule(LossHandling.DROPPED, "backup schedules"),
-    # Access control rows, handled by `metaraft.recovery.salvage.access`.
-    # A lost user's access keys, groups and boundary are dropped too.
+    # Access control rows, handled by `metaraft.recovery.salvage.access`. If a user's row is lost, the user's access
+    # keys, group memberships and permissions boundary are dropped too.
     Kind.USER: LossRule(LossHandling.DROPPED, "users"),
     Kind.ACCESS_KEY: LossRule(LossHandling.DROPPED, "access keys"),
     Kind.GROUP: LossRule(LossHandling.DROPPED, "groups"),  # the users of a lost group are denied all access
@@ -79,11 +79,11 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.POLICY_USE: _INDEXED,
     Kind.ACCOUNT: _COUNTED,
     Kind.ACCESS_CHANGES: _COUNTED,
-    # Bucket rows, handled by `metaraft.recovery.salvage.buckets`.
-    # Recreated and blocked if its name or objects survive.
+    # Bucket rows, handled by `metaraft.recovery.salvage.buckets`. A lost bucket is recreated, with access to it
+    # blocked, if its name or its objects survive.
     Kind.BUCKET: LossRule(LossHandling.GUARDED, "entire buckets"),
     Kind.NAME: _INDEXED,
-    # The bucket is blocked if it may have lost an access setting.
+    # Access to the bucket is blocked if it may have lost a setting that restricts access.
     Kind.SETTING: LossRule(LossHandling.DROPPED, "settings"),
     Kind.QUOTA: LossRule(LossHandling.GUARDED, "quotas"),
     Kind.LIFECYCLE_RULES: LossRule(LossHandling.DROPPED),  # if the rules are lost, no object expires
@@ -99,17 +99,18 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.CHANGE: _COUNTED,  # if changes are lost, the feed restarts, which its readers detect
     Kind.JOB: LossRule(LossHandling.DROPPED, "running jobs"),  # surviving jobs are marked as failed
     Kind.ENDED_JOB: _COUNTED,
-    # Object rows, handled by `metaraft.recovery.salvage.objects`.
-    # A delete marker hides older versions; a lost version's lock is lost with it.
+    # Object rows, handled by `metaraft.recovery.salvage.objects`. If a version is lost, a delete marker hides the key's
+    # older versions. The object lock of a lost version is lost with it.
     Kind.VERSION: LossRule(LossHandling.GUARDED, "objects"),
     Kind.NULL: _INDEXED,
     Kind.GIVEN_ID: _INDEXED,
     Kind.UPLOAD: LossRule(LossHandling.DROPPED, "unfinished uploads"),
     Kind.PART: _GUARDED,  # an object with a lost part is lost
     Kind.PART_CHUNKS: _GUARDED,
-    Kind.STRIPE: _GUARDED,  # a lost stripe loses its object: only this row has the order of the fragments
-    # Snapshot and history rows, handled by `metaraft.recovery.salvage.snapshots`.
-    # An older version never appears instead of a lost one.
+    # If this row is lost, so is the object: only this row has the order of the erasure-coded fragments.
+    Kind.STRIPE: _GUARDED,
+    # Snapshot and history rows, handled by `metaraft.recovery.salvage.snapshots`. A snapshot never shows an older
+    # version in place of a lost version.
     Kind.PAST: LossRule(LossHandling.GUARDED, "versions in snapshots and history"),
     Kind.PREVIOUS: LossRule(LossHandling.DROPPED, "previous tags and ACLs in snapshots and history"),
     Kind.SNAPSHOT: LossRule(LossHandling.DROPPED, "snapshots"),
@@ -126,7 +127,7 @@ LOSS_RULES: dict[Kind, LossRule] = {
     Kind.BUCKET_USAGE: _COUNTED,
     Kind.OWNER_USAGE: _COUNTED,
     Kind.SAVING: _COUNTED,
-    Kind.TWIN: _COUNTED,  # if lost, restored copies count in full against quotas
+    Kind.TWIN: _COUNTED,  # if this row is lost, restored copies of a version count in full against quotas
     Kind.CONVERSION: _COUNTED,  # conversions and rewrites are restarted
     Kind.REWRITE: _COUNTED,
     Kind.REWRITE_PROGRESS: _COUNTED,

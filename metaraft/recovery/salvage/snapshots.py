@@ -54,8 +54,8 @@ def repair_snapshots(rows: SalvageDatabase, counters: Counters, bucket: Bucket, 
 
 
 def _hide_outdated_snapshot_versions(rows: SalvageDatabase, counters: Counters, bucket: Bucket) -> None:
-    """Wherever a version may be lost, insert a delete marker directly after the preceding version, so that no snapshot
-    shows that older version instead."""
+    """Wherever an object version may be lost, insert a delete marker directly after the preceding version, so that no
+    snapshot shows that older version in place of the lost one."""
     merged = heapq.merge(
         *(rows.scan_prefixes(bucket_rows_prefix(bucket, kind)) for kind in _KINDS), key=lambda row: row[0][1:]
     )

@@ -26,17 +26,18 @@ _END = SalvagedRow(ALL_ROWS[1], b"", "good")
 
 @dataclass(frozen=True)
 class Tree:
-    """The B-tree of one transaction in a database file. `is_compact` means that the file has no outdated pages."""
+    """The B-tree of one transaction in a database file. `is_compact` means that the file has no outdated pages left
+    over from earlier transactions."""
 
     file: PageFile
     meta: MetaPage
     is_compact: bool
 
     def rows(self, gaps: Gaps, work: Path) -> Iterator[SalvagedRow]:
-        """Yield the intact and the corrected rows in key order. Adds to `gaps` the key ranges in which rows may be
-        missing."""
+        """Yield the tree's intact rows and the damaged rows that could be corrected, in key order. Adds to `gaps` the
+        key ranges in which rows may be missing."""
         with tempfile.TemporaryFile(dir=work) as scratch:
-            # Not sparse: writing to a mapped hole raises SIGBUS on a full drive.
+            # The file must not be sparse, because writing to a memory-mapped hole raises SIGBUS on a full drive.
             for _ in range(self.file.count // mmap.PAGESIZE + 1):
                 scratch.write(bytes(mmap.PAGESIZE))
             scratch.flush()
@@ -54,8 +55,8 @@ class Tree:
 
 
 def find_trees(file: PageFile, *, is_compact: bool) -> list[Tree]:
-    """Return the trees that the file's meta pages point to. If a meta page is lost, the newest page that leads to the
-    first row is used as a root."""
+    """Return the B-trees that the LMDB file's meta pages point to. If a meta page is lost, the newest page from which
+    the first row can be reached is used as a root."""
     metas = [*file.meta_pages()]
     if len(metas) < 2 - is_compact:
         found = (

@@ -106,7 +106,7 @@ def _era_time_index_prefix(bucket: Bucket, era: HistoryEra) -> bytes:
 
 
 def read_state_and_revision(rows: Reader, space: int) -> tuple[State, int]:
-    """Return the stored cluster state and the newest revision of a space.
+    """Return the stored cluster state and the newest revision of a space (metadata partition).
 
     This is for queries. Commands must use their `Counters`, because the rows may lack unflushed changes.
     """

@@ -122,7 +122,8 @@ def end_revision_index_key(bucket: Bucket, row_key: bytes, revision: int) -> byt
 
 
 def end_revision_index_prefix(bucket: Bucket, revision: int) -> bytes:
-    """Return the lowest key of the ENDED rows of a revision, which index the rows that this revision preserved."""
+    """Return the lowest key of the ENDED rows of a revision. They index the old rows that this revision overwrote or
+    deleted, and that were preserved for snapshots or the history."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 
 

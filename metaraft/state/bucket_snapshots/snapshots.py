@@ -125,7 +125,8 @@ def _delete_snapshot(counters: Counters, bucket: Bucket, snapshot: Snapshot) -> 
 
 
 def _reassign_snapshot_usage(counters: Counters, bucket: Bucket, removed: int, older: int, newer: list[int]) -> None:
-    """Reassign the usage totals (KEPT rows) of a removed snapshot to the neighbouring snapshots."""
+    """Reassign the usage totals of the versions that a removed snapshot preserved (KEPT rows) to the next older and
+    next newer snapshots."""
     counters.flush()  # writes the pending totals, so that the KEPT rows are up to date
     rows, start = counters.rows, preserved_usage_key(bucket, removed)
     for key, value in list(rows.scan(start, prefix_range_end(start))):

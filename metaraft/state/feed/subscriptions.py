@@ -111,8 +111,8 @@ def replay_feed_changes(counters: Counters, space: int, command: ReplayChanges) 
 def skip_feed_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
     """Move the cursor of a subscription forward, so that changes are skipped.
 
-    The delivery task is restarted only if the subscription has a recorded gap of missed changes. Without a restart, the
-    task does not repeat the changes that it has already delivered beyond the new cursor.
+    The delivery task is restarted only if the subscription has a recorded gap of missed changes. Otherwise the task
+    keeps running, so that it does not repeat the changes that it has already delivered beyond the new cursor.
     """
     found = _find_feed_and_subscription(counters, space, command.subscription)
     if isinstance(found, Failed):
@@ -163,8 +163,8 @@ def mark_feed_deleted(counters: Counters, bucket: Bucket) -> None:
 
 
 def bump_subscriptions_revision(counters: Counters, space: int) -> int:
-    """Increment the revision, and record it as the latest change of subscriptions so that the steward reloads them.
-    Returns the revision."""
+    """Increment the metadata revision, and record it as the latest change of the feed subscriptions so that the steward
+    reloads them. Returns the revision."""
     revision = counters.feeds.changed_feeds(space).subscriptions = counters.next_revision(space)
     return revision
 

@@ -53,7 +53,7 @@ from metaraft.state.iam.writer import (
 INLINE_POLICIES_MAX = 100
 """The maximum number of inline policies of one user, group or role. One command may have to delete them all."""
 
-# ---- finding
+# ---- lookups
 
 
 def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
@@ -84,7 +84,7 @@ def _find_attachable_policy(writer: Writer, identity: Identity, entity: Entity) 
     return find_policy(writer, entity)
 
 
-# ---- uses
+# ---- uses of policies
 
 
 def _update_policy_use(

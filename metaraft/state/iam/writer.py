@@ -57,7 +57,8 @@ class Writer(Protocol):
 
 
 def done_with_access_change(writer: Writer, space: int) -> Done:
-    """Increment the revision and the access revision, and return the result of a command that changed access rules."""
+    """Increment the metadata revision and the access revision (the version of the access rules), and return the result
+    of a command that changed access rules."""
     writer.bump_access_revision()
     return Done(writer.next_revision(space))
 

@@ -68,8 +68,8 @@ def canned_acl(name: str, owner: str, bucket_owner: str = "") -> Acl:
 
 
 def acl_condition_keys(acl: Acl) -> dict[str, str]:
-    """Return the `s3:x-amz-acl` condition key of a request whose canned ACL would make an object as public as this ACL
-    does."""
+    """Return the condition key `s3:x-amz-acl`, with the value of the canned ACL that would make an object as public as
+    this ACL does."""
     for name in ("public-read-write", "public-read", "authenticated-read"):
         if Grant(*_CANNED_GRANTS[name][-1]) in acl:
             return {"s3:x-amz-acl": name}

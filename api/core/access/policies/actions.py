@@ -194,7 +194,7 @@ class _ActionMatcher:
         self._starts = (self._ends << 1 | 1) & self._inside
         self._names = [(name, text.index(f"{name.lower()}\n") + len(name)) for name in names]
 
-        # Many patterns match the same set of names.
+        # Cache the lookup, because many patterns match the same set of action names.
         self._cached_names_ending_at = lru_cache(maxsize=1024)(self._names_ending_at_positions)
 
     def _names_ending_at_positions(self, positions: int) -> frozenset[str]:
@@ -205,7 +205,7 @@ class _ActionMatcher:
         """Return the action names that match a lower-case pattern."""
         reached = self._starts
         for each in pattern:
-            if each == "*":  # the addition's carry sets all bits from a name's first reached position to its end
+            if each == "*":  # `*` matches any text: the carry sets a name's bits from its first matched position on
                 reached |= (self._inside + (reached & self._inside)) ^ self._inside
             else:
                 reached = (reached & (self._inside if each == "?" else self._positions.get(each, 0))) << 1

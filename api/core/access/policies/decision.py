@@ -213,7 +213,7 @@ class Decision(msgspec.Struct, frozen=True):
     allowed: bool
     by: Literal["statement", "grant", "owner", "nothing"]
     source: str = ""
-    """A description of what decided, depending on `by`.
+    """A description of the rule that decided. Its meaning depends on the value of `by`.
 
     For `statement` and `grant` it is the policy or ACL. For `owner` it is the caller's status. For `nothing` it is the
     policy that would have had to allow the request.
@@ -365,8 +365,8 @@ def _denied_by_bucket_rules(caller: Caller, action: str, arn: str, facts: Contex
 
 
 def _decide_by_identity(caller: Caller, action: str, arn: str, facts: Context) -> Decision:
-    """Decide by the caller's own account: its root status or identity policies, and the policies that limit the
-    caller."""
+    """Decide a request by the permissions from the caller's own account: the caller's root status or identity policies,
+    and the policies that set an upper limit on its permissions."""
     if caller.kind == "root":
         found = Decision(True, "owner", "the superuser" if caller.superuser else "the root of its account")
         return _denied_by_limiting_policies(caller.limiting_policies, action, arn, facts) or found
@@ -381,7 +381,8 @@ def _decide_by_identity(caller: Caller, action: str, arn: str, facts: Context) -
 def _denied_by_limiting_policies(
     limits: tuple[AttachedPolicy, ...], action: str, arn: str, facts: Context
 ) -> Decision | None:
-    """Return a denial from the first limiting policy that does not allow the request, or None if all allow it."""
+    """Check the policies that set an upper limit on the caller's permissions. Return a denial from the first one that
+    does not allow the request, or None if all allow it."""
     for attached in limits:
         if attached.policy.find_allow_statement(action, arn, facts) is None:
             return _implicit_denial(attached.name)

@@ -95,16 +95,16 @@ class Policy:
 
     @property
     def user_and_role_names(self) -> list[str]:
-        """The sorted names of the users and roles in the policy, for each of which `bind` needs a unique id. Stored
-        policies rely on this order."""
+        """The sorted names of the users and roles in the policy, for each of which `bind` needs a unique id. A stored
+        policy keeps those ids in this order, so the order must not change."""
         return sorted(filter(is_reusable_principal_name, self.principals))
 
     def bind(self, incarnations: tuple[str, ...]) -> "Policy":
         """Return the policy bound to specific users and roles, given one unique id for each of the
         `user_and_role_names`.
 
-        Grants, and exceptions from a Deny, then do not apply to a later user or role with the same name. Restrictions
-        still apply to everybody who has the name.
+        An Allow, or an exception from a Deny, then does not apply to a later user or role with the same name. A Deny
+        still applies to everybody who has the name.
         """
         bound = {
             name: arn_with_unique_id(name, each)

@@ -7,8 +7,8 @@ from api.core.access.policies.statements import Statement
 from cluster.limits import KEY_BYTES_MAX
 
 _IMPOSSIBLE_SUFFIX = "\0" * KEY_BYTES_MAX
-"""A key suffix that no real key has. A pattern can only match it with a `*`, which then also matches every other
-suffix."""
+"""An object key suffix that no real key has. A policy pattern can only match it with a `*`, which then also matches
+every other suffix."""
 
 
 def decide_access_to_key_prefix(

@@ -9,7 +9,7 @@ from api.core.access.policies.patterns import Context
 OBJECT_READ_ACTIONS = frozenset(
     f"s3:GetObject{version}{what}" for version in ("", "Version") for what in ("", "Acl", "Attributes", "Tagging")
 )
-"""The read actions that report a missing object to callers who may list its key."""
+"""The read actions for which a caller is told that an object is missing, if the caller may list its key."""
 
 _LISTING_KEYS = ("s3:prefix", "s3:delimiter", "s3:max-keys")
 
@@ -24,7 +24,8 @@ def decide_if_caller_may_list_key(
     """Decide whether the caller may request some listing that shows a key. The listing parameters in `context` are
     ignored.
 
-    S3 uses the key itself as the prefix, so a Deny of that prefix is final, unless the Deny only requires a delimiter.
+    S3 makes this decision with the key itself as the listing's prefix. So if a policy denies that prefix, the result is
+    a denial, unless the Deny only requires listings to have a delimiter.
     """
     general = {name: value for name, value in context.items() if name not in _LISTING_KEYS} | {"s3:max-keys": "1"}
 

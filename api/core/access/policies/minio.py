@@ -46,7 +46,7 @@ type Json = dict[str, Any]
 
 _VERSION = "2012-10-17"
 _EVERYTHING = {"Action": ["*", "trilith:*"], "Resource": "*"}
-# A statement without effect, because an IAM policy needs at least one.
+# Use a placeholder statement that has no effect, because an IAM policy needs at least one statement.
 _NO_OP_STATEMENT = {"Effect": "Allow", "Action": "kms:Status", "Resource": "*"}
 
 _WHOLE_BUCKET = re.compile(r"(arn:aws:s3:::[^/]+)/\**")
@@ -79,8 +79,8 @@ def validate_minio_policy(text: bytes) -> str:
 
 
 def mark_as_minio_policy(document: Mapping[str, Any]) -> str:
-    """Normalize a MinIO policy, add the `Dialect` element, and return the document to store. Raises Refused
-    (MalformedPolicy)."""
+    """Normalize a MinIO policy, add the `Dialect` element that marks it as a MinIO policy, and return the document to
+    store. Raises Refused (MalformedPolicy)."""
     try:
         policy: Json = {DIALECT: "MinIO", "Version": _VERSION} | _normalize_elements(
             document, ("Version", "Id", "Statement")
@@ -92,7 +92,8 @@ def mark_as_minio_policy(document: Mapping[str, Any]) -> str:
 
 
 def strip_dialect_element(stored: str) -> str:
-    """Return a stored policy without its `Dialect` element, as MinIO clients expect to read it."""
+    """Return a stored policy without the `Dialect` element that marks it as a MinIO policy, as MinIO clients expect to
+    read it."""
     policy = json.loads(stored)
     return msgspec.json.encode(policy).decode() if isinstance(policy, dict) and policy.pop(DIALECT, None) else stored
 
@@ -222,7 +223,7 @@ def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
             yield {"Action": sorted(of_acls)} | objects
     own = match_minio_actions(written)
     for name, action in PARTIAL_ACTIONS.items():
-        # In MinIO, this Allow has no effect without s3:DeleteBucket.
+        # In MinIO, an Allow of s3:ForceDeleteBucket has no effect without s3:DeleteBucket.
         is_idle = name == "s3:ForceDeleteBucket" and given["Effect"] == "Allow"
         if (name in own) == (element == "Action") and action not in covered and not is_idle:
             yield from _add_resources_to_statement(
@@ -231,8 +232,8 @@ def _translate_storage_actions(given: JsonObject) -> Iterator[Json]:
 
 
 def _add_resources_to_statement(given: JsonObject, part: Json, actions: set[str]) -> Iterator[Json]:
-    """Yield a partial statement, completed with the resources of the MinIO statement `given`. `actions` are all actions
-    that the part covers."""
+    """Yield the partly built IAM statement `part`, completed with the resources of the MinIO statement `given`.
+    `actions` are all actions that the part covers."""
     if len(found := _translate_resources(given)) != 1:
         raise PolicyFault("the statement needs either Resource or NotResource")
     [(element, resources)] = found.items()
@@ -241,7 +242,8 @@ def _add_resources_to_statement(given: JsonObject, part: Json, actions: set[str]
     if not any("*" in one.rstrip("*") or "?" in one or f"{one}/" in resources for one in buckets):
         yield part | {element: with_buckets}
         return
-    # The resource `*-logs` would also match the object `other/x-logs`, so actions on objects must not get it.
+    # The bucket pattern `*-logs` would also match the object `other/x-logs`, so it must not be a resource of actions on
+    # objects.
     rest = {name: value for name, value in part.items() if name == "Condition"}
     for types, patterns in ((("object",), resources), (("bucket", "none"), with_buckets)):
         if some := sorted(one for one in actions if one.startswith("s3:") and ACTIONS[one] in types):

@@ -12,8 +12,8 @@ from cluster.text import decode_json
 _ARN = "arn:aws:s3:::"
 _NOT_IN_S3 = ("s3:ListAllMyBuckets", *(action for action in MINIO_ONLY_ACTIONS if action.startswith("s3:")))
 _PLACEHOLDER_ACTIONS = ("s3:PauseReplication", "s3:InitiateReplication")
-"""A bucket action and an object action that no request needs. They fill a statement that would otherwise have no
-action."""
+"""A bucket action and an object action that no request needs permission for. They are placeholders in a policy
+statement that would otherwise have no action."""
 
 
 def adapt_minio_policy_to_s3(document: bytes, bucket: str) -> bytes | None:
@@ -33,8 +33,8 @@ def adapt_minio_statement_to_s3(given: Json, bucket: str) -> Json:
     statement, actions, resources = dict(given), as_list(given.get("Action")), as_list(given.get("Resource"))
     if (own := [one for resource in resources for one in _restrict_resource_to_bucket(resource, bucket)]) != resources:
         statement["Resource"] = own
-    # A Deny of an action in `PARTIAL_ACTIONS` is kept, so that the parser refuses it. Dropping the action would
-    # silently lose the Deny.
+    # Keep a Deny of an action in `PARTIAL_ACTIONS` (MinIO actions that cover only some requests of an S3 action), so
+    # that the policy parser refuses it. Dropping the action would silently lose the Deny.
     dropped = [
         one for one in actions if one in _NOT_IN_S3 and (given.get("Effect") == "Allow" or one not in PARTIAL_ACTIONS)
     ]

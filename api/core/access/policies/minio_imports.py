@@ -31,7 +31,8 @@ _INEFFECTIVE_VERSION_ACTIONS = {
     for current, version in VERSION_ACTIONS.items()
     if version not in ("s3:GetObjectVersion", "s3:ListBucketVersions")
 }
-"""Maps each version action that has no effect in MinIO to the action that controls those requests there."""
+"""Maps each action on object versions that has no effect in MinIO to the action that controls those requests in
+MinIO."""
 
 _CALLER_INDEPENDENT_KEYS = frozenset(
     {"aws:currenttime", "aws:epochtime", "aws:referer", "aws:securetransport", "aws:sourceip", "aws:useragent"}

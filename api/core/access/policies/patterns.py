@@ -105,7 +105,7 @@ class _PatternSegment:
         if self._text is not None:
             at = text.find(self._text, start, stop)
             return at if at < 0 else at + self.length
-        # Bit i of `found` is set if the segment may start at index i.
+        # Bit i of `found` is set if this segment of the pattern may start at index i of the text.
         found, positions = -1 << start, _character_positions(text)
         for at, wanted in self._characters:
             found &= positions.get(wanted, 0) >> at

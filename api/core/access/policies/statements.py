@@ -68,14 +68,15 @@ class Statement:
     """Whether the statement has `NotPrincipal` instead of `Principal`."""
     resources: PatternSet
     arns: ArnPatterns | None
-    """The resources that have wildcards before the last component of the ARN."""
+    """The statement's resource patterns that have wildcards before the last component of the ARN."""
     except_resources: bool
     conditions: tuple[Condition, ...]
     needed: frozenset[str]
-    """The condition keys that are used as variables in the negated elements of an Allow.
+    """The condition keys that an Allow statement uses as policy variables in its negated elements, such as
+    `NotResource`.
 
-    The statement does not apply to a request that lacks one of these keys, because it would allow that request more
-    than any other.
+    The statement does not apply to a request that lacks one of these keys. Otherwise the negated element would exclude
+    nothing, and the statement would allow that request more than any other.
     """
     keys: frozenset[str]
     """The condition keys that the statement depends on."""
@@ -199,8 +200,8 @@ class StatementReader:
         )
 
     def _withheld_snapshot_actions(self, names: list[str]) -> frozenset[str]:
-        """Return the `PAST_ACTIONS` that an Allow with these `Action` patterns does not grant, even if a pattern
-        matches them."""
+        """Return the `PAST_ACTIONS` (the actions on a bucket's snapshots and history) that an Allow with these `Action`
+        patterns does not grant, even if a pattern matches them."""
         if self.kind == "identity":
             return frozenset()
         is_named = any(expand_action_pattern(name) == {READ_SNAPSHOTS} for name in names)

@@ -25,7 +25,7 @@ _INVALID_DESTINATION_MESSAGE = "Unable to validate the following destination con
 
 
 class BucketNotifications:
-    """Reads and replaces the rules of buckets."""
+    """Reads and replaces the notification rules of buckets."""
 
     def __init__(self, meta: Metadata, sealer: Sealer) -> None:
         self._meta = meta
@@ -118,8 +118,9 @@ class BucketNotifications:
     ) -> None:
         """Send the test event to the targets, and raise Refused (InvalidArgument) if one of them fails.
 
-        Function ARNs are skipped, as in S3. MinIO ARNs and formats are skipped, because MinIO sends no test events.
-        Only root sees the cause of a failure, because the cause contains addresses.
+        Targets that a rule specifies by a Lambda function ARN are skipped, as in S3. Targets with a MinIO ARN or
+        message format are skipped, because MinIO sends no test events. Only root sees the cause of a failure, because
+        the cause contains addresses.
         """
         tested = [rule for rule in rules if rule.service != "CloudFunction" and not rule.is_for_minio]
         arns = {one.target: one.arn for one in tested if one.target in targets and targets[one.target].format == "aws"}

@@ -1,4 +1,4 @@
-"""Validates an operator's settings for a target, and converts them to the stored Target."""
+"""Validates an operator's settings for a notification or replication target, and converts them to the stored Target."""
 
 import re
 from contextlib import suppress

@@ -32,7 +32,7 @@ PARALLEL_EVENTS_MAX = 32
 class _SharedSender:
     """A reference-counted sender for one target, which is closed when its last user releases it.
 
-    Once `ready` is set, either `sender` is open or `error` says why opening it failed.
+    Once `ready` is set, either `sender` is connected or `error` says why it could not be created.
     """
 
     users: int = 0
@@ -139,6 +139,7 @@ class _Notifier:
         await self._sender.send(event_message(self._stream, self._generation, bucket, change, body))
 
     async def handle_missed_changes(self, gap: FeedGap) -> None:
-        # A MinIO-format receiver would reject a message about lost events, blocking all later events.
+        # A receiver that expects MinIO's format would reject a message about lost events, and the retries of that
+        # message would block all later events.
         if self._format == "aws":
             await self._sender.send(lost_events_message(self._stream, self._source.bucket, self._generation, gap))

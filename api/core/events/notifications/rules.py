@@ -105,10 +105,10 @@ _decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
 
 
 class RuleMatcher:
-    """Matches changes against the precompiled rules of one subscription.
+    """Matches changes against the precompiled notification rules of one subscription.
 
-    A filter matches literally, and also as S3 (form-encoded) or MinIO (with wildcards) would interpret it. A rule that
-    matches literally takes precedence.
+    A rule's prefix or suffix filter matches a key literally, and also as S3 (form-encoded) or MinIO (with wildcards)
+    would interpret the filter. A rule that matches literally takes precedence.
     """
 
     def __init__(self, config: bytes, format_: MessageFormat) -> None:
@@ -138,7 +138,8 @@ def decode_rules(stored: Mapping[str, bytes]) -> list[Rule]:
 
 
 def build_subscribers(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
-    """Group rules by target, and return one subscriber for each target with its encoded rules."""
+    """Group notification rules by target, and return one subscriber of the change feed for each target, with its
+    encoded rules."""
     by_target: dict[str, list[Rule]] = {}
     for position, rule in enumerate(rules):
         by_target.setdefault(rule.target, []).append(msgspec.structs.replace(rule, position=position))

@@ -78,8 +78,8 @@ class Delivery(msgspec.Struct):
 
 
 class TargetEntry(msgspec.Struct, kw_only=True):
-    """A target without its credentials. `signing_secret` appears only in the response to the request that generated
-    it."""
+    """A notification target without its credentials. `signing_secret` appears only in the response to the request that
+    generated it."""
 
     name: str
     arn: str
@@ -142,18 +142,19 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Skip(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that discards the oldest event of each failing bucket, or with `all` every undelivered
-    event."""
+    """The body of a request that discards undelivered events of a notification target: the oldest event of each bucket
+    whose delivery is failing, or with `all` every undelivered event."""
 
     all: bool = False
     bucket: str = ""
 
 
 class Moved(msgspec.Struct, omit_defaults=True):
-    """The result of a skip or replay for one bucket.
+    """The result of skipping or replaying the changes of one bucket for a notification target.
 
     After a skip, `changes` is the number of discarded changes, and `key` is the object key of the first. After a
-    replay, `begins` is the time of the oldest available change, if the feed does not reach back to the requested time.
+    replay, `begins` is the time of the oldest available change, if the bucket's change feed does not reach back to the
+    requested time.
     """
 
     bucket: str

@@ -47,7 +47,8 @@ _ROOT = "root"
 
 
 class Targets:
-    """Operations on targets, for root and administrators. Each raises Refused (NoSuchTarget) for an unknown name."""
+    """Operations on notification targets, for root and administrators. Each raises Refused (NoSuchTarget) for an
+    unknown name."""
 
     def __init__(
         self,
@@ -144,7 +145,7 @@ class Targets:
                 through, skipped = oldest.revision, Moved(feed.bucket, 1, oldest.key)
             else:
                 continue
-            # A retry must not skip a second event.
+            # Use an idempotency key, so that a retry of this request does not skip a second event.
             key = call.idempotency_key("SkipChanges", feed.bucket, name, feed.bucket_id)
             await commit(self._meta, SkipChanges(subscription.id, through), call, key)
             moved.append(skipped)
@@ -181,7 +182,7 @@ class Targets:
             target = replace(target, accounts=tuple(sorted(accounts)))
         key = call.idempotency_key("SetTarget", "", target.name, (target.url, not before.revision))
         await commit(self._meta, SetTarget(target), call, key)
-        # After a retry, the stored target has the signing secret from the first attempt.
+        # If this request is a retry, the stored target has the signing secret that the first attempt generated.
         stored = await self._read_target(target.name, call)
         entry = await self._describe_target(stored, call)
         is_generated = change.signing_secret == "" or (

@@ -158,7 +158,8 @@ class _Connection:
             await self._client.jetstream(timeout=wait_s).publish(subject, message.body, headers=headers)
         except NoStreamResponseError:
             raise BrokerError(missing) from None
-        except TimeoutError:  # also a denied publish, whose error arrives separately from the request
+        # A publish that the server denies also times out, because its error arrives separately from the request.
+        except TimeoutError:
             is_refused = f'publish to "{subject.lower()}"' in str(self._error).lower()
             if known.is_listed is not False and not is_refused and await self._is_server_responsive():
                 known.missing_until = time.monotonic() + RETRY_S

@@ -31,7 +31,8 @@ _SPACING_S_MIN, _SPACING_S_MAX, _SPACING_DECAY = 0.005, 2.0, 0.95
 _WAIT_S_MAX = 5.0
 """The longest time that a message waits for the end of a pause that its target has requested.
 
-In a longer pause the message fails immediately, so that each bucket shows the cause and `target skip` takes effect.
+During a longer pause the message fails immediately, so that each bucket's status shows the cause and the command
+`target skip` takes effect.
 """
 
 _OVERLOADING_IDS_MAX = 1000

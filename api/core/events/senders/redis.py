@@ -45,8 +45,8 @@ def check(destination: Destination) -> BrokerUrl:
 def redis_command_for_message(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
     """Return the Redis command that stores a message in a `list` or a `hash`.
 
-    Consumers of a hash or of MinIO's format expect only events. So for a test event or a gap notice, the command only
-    checks the type of the key.
+    Consumers of a hash or of MinIO's format expect only object events. So for a test event or a notice about missed
+    events, the command stores nothing and only checks the type of the Redis key.
     """
     body = msgspec.json.decode(message.body)
     if structure == "list" and "EventName" not in body:

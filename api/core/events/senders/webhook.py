@@ -181,7 +181,7 @@ class _Webhook:
         self._context = context
         self._address, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
         self._key = _decode_signing_secret(destination.signing_secret)
-        # Many proxies allow CONNECT tunnels only for HTTPS.
+        # Many proxies allow CONNECT tunnels only for HTTPS, so a plain HTTP request is not tunnelled.
         self._proxy = None if context else configured_proxy_for_url(destination.url)
         origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
         self._head = (

@@ -23,7 +23,7 @@ _INHERITED_CONDITION_KEYS = (
     "aws:referer",
     "s3:tlsversion",
 )
-"""The condition keys that a job's steps inherit from the request that started the job."""
+"""The policy condition keys that a job's steps inherit from the request that started the job."""
 
 _NEVER_S = 1 << 40
 
@@ -31,8 +31,8 @@ _NEVER_S = 1 << 40
 class StoredCaller(msgspec.Struct, frozen=True, array_like=True):
     """The stored identity of the caller who started a job. It is part of the storage format.
 
-    `root` is the id of root's account. `mark` is a fingerprint of the secret of `access_key`. If there is neither a
-    `session` nor an `access_key`, the caller is root.
+    `root` is the id of root's account. `mark` is a fingerprint of the secret of `access_key`, to detect that the secret
+    was replaced. If there is neither a `session` nor an `access_key`, the caller is root.
     """
 
     root: str

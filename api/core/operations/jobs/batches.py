@@ -125,11 +125,11 @@ class BatchPlanner:
         has_target: bool = True,
         reserved: QuotaReservations | None = None,
     ) -> Batch:
-        """Plan and authorize the batch of keys that follows the key `after`.
+        """Plan and authorize a job's batch of keys that follows the key `after`.
 
-        A commit by the same call has no effect if the access rules have changed, and a step has no effect if its
-        versions have changed. Without `has_target`, only the source is authorized. With `reserved`, keys that would
-        exceed a quota are skipped.
+        The plan cannot be applied once it is stale: a commit by the same call has no effect if the access rules have
+        changed, and a step has no effect if its object versions have changed. Without `has_target`, only the source is
+        authorized. With `reserved`, keys that would exceed a quota are skipped.
         """
         call = acting.call
         query = ListJobPairs(scope, base, after, reserved, call.principal.name)

@@ -78,7 +78,7 @@ def _normalize_rule(rule: dict[str, Any]) -> dict[str, Any]:
     transitions = rule.get("Transitions")
     for action in (expiration, *(transitions if isinstance(transitions, list) else ())):
         if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
-            # A smaller number is more likely a year or digits such as 20300131. Read as epoch seconds, it would be a
-            # date in the past.
+            # A smaller number is probably not a Unix timestamp, but a year or a date such as 20300131. Read as epoch
+            # seconds, it would be a date in the past.
             action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
     return rule if "Prefix" in rule else {"Filter": {}} | rule

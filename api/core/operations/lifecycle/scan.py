@@ -39,8 +39,8 @@ SKIPPED_PER_ROW = 4
 Skipping them takes about as long as reading the step's rows (measured)."""
 
 STEP_QUERIES_MAX = 20
-"""The maximum number of metadata queries in one step of a lifecycle scan. The limit matters if few rows can be due, or
-if the rules have many prefixes with few rows each."""
+"""The maximum number of metadata queries in one step of a lifecycle scan. A step reaches this limit if its queries
+return few rows: when few objects can be due, or when the rules have many prefixes with few objects each."""
 
 
 class QueryRunner(Protocol):
@@ -84,13 +84,13 @@ class _UnexpiredVersionsSummary(msgspec.Struct, array_like=True):
     stored_id: str = ""
     arrived_ms: int = 0
     latest_ms: int = 0
-    """The latest creation time among the older versions that are due to expire."""
+    """The latest creation time among the key's older versions that are due to expire."""
 
     def noncurrent_since_ms(self, version: ListedVersion) -> int:
-        """Return the time since which `version` has been noncurrent.
+        """Return the time since which `version` has been noncurrent, which normally is when its successor was created.
 
-        An imported creation date only counts if `version` was imported too, so that an import does not make the
-        bucket's own versions expire early. Imported dates can be in any order.
+        A successor's imported creation date only counts if `version` was imported too, so that an import does not make
+        the bucket's own versions expire early. Imported dates can be in any order.
         """
         if version.arrived_ms:
             return max(self.created_ms, self.latest_ms, version.created_ms)
@@ -98,9 +98,9 @@ class _UnexpiredVersionsSummary(msgspec.Struct, array_like=True):
 
 
 class _ScanPosition(msgspec.Struct, array_like=True):
-    """The position of a scan: the index of the current prefix, and the last row examined under that prefix.
+    """The position of a lifecycle scan: the index of the current prefix, and the last row examined under that prefix.
 
-    Cursors are stored in this form. If `last_key` is not empty, the range ends after that key.
+    Cursors are stored in this form. If `last_key` is not empty, the key range to scan ends after that key.
     """
 
     prefix: int = 0
@@ -114,7 +114,8 @@ class _ScanPosition(msgspec.Struct, array_like=True):
 async def scan_next_step(
     read: QueryRunner, bucket: str, rules: Rules, cursor: bytes, passed_ms: int, locks_late_ms: int = 0
 ) -> ScanStepResult:
-    """Run one step of a scan: find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start.
+    """Run one step of a lifecycle scan: find the expirations and transitions that are due at the time `passed_ms`, in
+    the metadata rows after `cursor`, which is empty at the start.
 
     An object lock's retention counts as expired `locks_late_ms` after its date.
     """
@@ -218,8 +219,8 @@ class _LifecycleScanStep:
     def _examine_version(self, version: ListedVersion, versioning: Versioning) -> None:
         """Propose the expiration or transition of one version, if either is due.
 
-        A version that expires does not count as a successor or as a newer version, because it will be gone when the
-        state machine checks the next version.
+        When the key's next older version is examined, a version that expires does not count as its successor or as a
+        newer version, because it will be gone by the time the state machine checks that older version.
         """
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
@@ -276,7 +277,7 @@ class _LifecycleScanStep:
         Return whether it was added."""
         if scheduled is None or scheduled.due_ms > self._passed_ms:
             return False
-        # Object lock prevents neither a transition nor a new delete marker.
+        # Object lock prevents neither a storage class transition nor the creation of a delete marker.
         removes = action == "noncurrent" and not scheduled.storage_class
         if removes and _is_protected_by_object_lock(version.lock, self._unlocked_ms):
             self._locked += 1
@@ -288,9 +289,10 @@ class _LifecycleScanStep:
 
 
 def _is_protected_by_object_lock(lock: Lock | None, passed_ms: int) -> bool:
-    """Return whether a legal hold or a retention protects a version at `passed_ms`.
+    """Return whether a legal hold or a retention protects a version at the time `passed_ms`.
 
-    The state machine checks locks itself. This check only keeps useless proposals out of the log and out of a plan.
+    The state machine checks object locks itself. This check only keeps deletions that would be refused out of the Raft
+    log and out of a lifecycle plan.
     """
     return lock is not None and (
         bool(lock.hold) or (lock.retention is not None and lock.retention.until_ms > passed_ms)

@@ -82,8 +82,8 @@ def _policy_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
         return
     remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
     written = _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
-    # MinIO's two read-write statements grant more than the access mode public-read, so they are still reported as an
-    # exposure.
+    # MinIO's two read-write statements grant more than the access mode public-read, so they are still reported as
+    # public access beyond the mode (an `Exposure`).
     reading = _find_minio_statements(written, bucket, _MINIO_READ)
     for statement, raw in zip(rules.policy.statements, written, strict=True):
         if (found := _parse_folder_statement(raw, bucket)) is not None:

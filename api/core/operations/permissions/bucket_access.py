@@ -136,7 +136,8 @@ class BucketAccess:
         await self._store_setting(bucket, BUCKET_POLICY, None, call)
 
     async def get_access_mode(self, bucket: str, call: Call) -> AccessReport:
-        """Return the access mode of a bucket, and whatever else makes the bucket public."""
+        """Return the access mode of a bucket (its preset for anonymous access), and any other settings that make the
+        bucket public."""
         return build_access_report(await self.rules(bucket, call), bucket)
 
     async def set_access_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:

@@ -175,8 +175,8 @@ class Links:
         return link_path(bucket, link.key, link.token(bucket, principal.secret)) if is_own else None
 
     async def open(self, bucket: str, token: str, call: Call) -> tuple[Link, Principal] | None:
-        """Verify a token, and return its link and the principal whose permissions the link has. Returns None if the
-        link has expired, was revoked or never existed."""
+        """Verify the token of a share link, and return the link and the principal whose permissions the link has.
+        Returns None if the link has expired, was revoked or never existed."""
         if (parsed := _TOKEN.fullmatch(token)) is None:
             return None
         stored: tuple[Link, ...] = ()

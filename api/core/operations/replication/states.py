@@ -17,9 +17,9 @@ class VerificationState(msgspec.Struct, frozen=True):
     """The latest verification, which compares a bucket with its replication target.
 
     `time` is the start time while the verification is `running`, and afterwards the end time. `cause` is set if the
-    cluster started the verification automatically. `found` counts the findings of each kind, and `differences` counts
-    the findings that are faulty replicas. After a verification has `repaired` versions, it compares again, so the final
-    counts show what remains.
+    cluster started the verification automatically. `found` counts the mismatches of each kind, and `differences` counts
+    only the mismatches that are faulty replicas. After a verification has `repaired` versions, it compares again, so
+    the final counts show what remains.
     """
 
     running: bool

@@ -45,7 +45,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_field
 
 class Website(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
     """The website configuration of a bucket. `index` is the index page of each folder, and `error` is the key of the
-    error page. `redirect_all` excludes all other fields."""
+    error page. If `redirect_all` is set, no other field may be set."""
 
     index: str | None = None
     error: str | None = None

@@ -25,8 +25,8 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 
 _HEADER_KEY_PREFIXES = ("s3:x-amz-", "s3:if-", "s3:requestobjecttag", "s3:object-lock-")
-"""The prefixes of the condition keys that come from request headers. Steps do not inherit these keys, because the
-headers have no effect on a step."""
+"""The prefixes of the policy condition keys that come from request headers. The steps of a transaction do not inherit
+these keys from the request, because its headers have no effect on a step."""
 
 _SIGNATURE_KEY = "s3:x-amz-content-sha256"
 """The one header-derived condition key that the steps of a transaction inherit from the request, because it describes
@@ -41,7 +41,8 @@ class StepAuthorizer:
     context: Context
 
     async def authorize(self, step: Step, call: Call) -> None:
-        """Authorize a step, except for the checks that depend on the properties of its source object."""
+        """Authorize one step of a transaction, except for the checks that depend on the properties of its source
+        object."""
         match step:
             case Put(new=new):
                 await self._authorize_write(step, _new_object_condition_keys(new), call)
@@ -141,8 +142,8 @@ class StepAuthorizer:
         await self.authorizer.require(action, name.bucket, name.key, call, self._step_context(facts or {}), name.which)
 
     def _step_context(self, facts: ConditionValues) -> Context:
-        """Return the context for one decision: the request's condition keys without those from headers, plus
-        `facts`."""
+        """Return the policy evaluation context for one authorization of a transaction step: the request's condition
+        keys without those from headers, plus the condition keys in `facts`."""
 
         def inherited_keys() -> ConditionValues:
             given = self.context.facts().items()

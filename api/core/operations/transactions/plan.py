@@ -36,8 +36,8 @@ from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
 from metaraft.protocol.commands.transactions import CheckObject, Operation, RenameObject, Transact
 
 CONCURRENT_STORES = 8
-"""The maximum number of object bodies that one transaction stores concurrently. It is small so that other requests need
-not wait."""
+"""The maximum number of object bodies that one transaction stores concurrently. The limit is small so that other
+requests need not wait."""
 
 
 @dataclass(slots=True)

@@ -37,8 +37,8 @@ class SourceTracker:
     _tags: dict[ObjectName, dict[str, str]] = field(default_factory=dict)
 
     async def find(self, name: ObjectName, call: Call) -> PredictedSource:
-        """Return the source object as the next step will find it. Raises Refused (NoSuchBucket, NoSuchKey,
-        NoSuchVersion, InvalidRequest)."""
+        """Return the source object as it will be when the transaction's next step runs. Raises Refused (NoSuchBucket,
+        NoSuchKey, NoSuchVersion, InvalidRequest)."""
         self.require_unambiguous_version(name)
         found = self._written[name] if name in self._written else await self._read_stored_source(name, call)
         if isinstance(found, Refused):

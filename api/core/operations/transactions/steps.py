@@ -13,7 +13,8 @@ from metaraft.protocol.envelope import ObjectName
 
 @dataclass(frozen=True, slots=True)
 class BaseStep:
-    """The base class of all steps: the object that the step writes or checks, and the condition on that object."""
+    """The base class of all transaction steps: the object that the step writes or checks, and the condition on that
+    object."""
 
     name: ObjectName
     condition: Condition
@@ -29,7 +30,7 @@ class Put(BaseStep):
 
 @dataclass(frozen=True, slots=True)
 class Complete(BaseStep):
-    """A step that completes a multipart upload. If `parts` is None, all uploaded parts are used."""
+    """A transaction step that completes a multipart upload. If `parts` is None, all uploaded parts are used."""
 
     upload_id: bytes
     parts: tuple[RequestedPart, ...] | None
@@ -37,7 +38,7 @@ class Complete(BaseStep):
 
 @dataclass(frozen=True, slots=True)
 class Copy(BaseStep):
-    """A step that writes an object with the content of another object."""
+    """A transaction step that writes an object with the content of another object."""
 
     source: ObjectName
     source_condition: Condition
@@ -54,7 +55,8 @@ class Rename(BaseStep):
 
 @dataclass(frozen=True, slots=True)
 class Delete(BaseStep):
-    """A step that deletes an object or a version. `bypass` requests overriding a retention in GOVERNANCE mode."""
+    """A transaction step that deletes an object or a version. `bypass` requests overriding a retention in GOVERNANCE
+    mode."""
 
     bypass: bool
 
@@ -68,7 +70,7 @@ class Tag(BaseStep):
 
 @dataclass(frozen=True, slots=True)
 class Check(BaseStep):
-    """A step that only evaluates its condition, and changes nothing."""
+    """A transaction step that only evaluates its condition, and changes nothing."""
 
 
 type Step = Put | Complete | Copy | Rename | Delete | Tag | Check
@@ -82,7 +84,7 @@ def failed_step_number(error: TrilithError) -> int | None:
 
 @contextmanager
 def attribute_errors_to_step(number: int) -> Iterator[None]:
-    """Annotate any TrilithError that is raised in the block with the number of its step."""
+    """Annotate any TrilithError that is raised in the `with` block with the number of the transaction step."""
     try:
         yield
     except TrilithError as error:

@@ -26,7 +26,8 @@ from metaraft.protocol.commands.transactions import Transact
 from metaraft.protocol.results import TransactionDone
 
 _REPLAN_ERRORS = frozenset({"SourceChanged", "UploadChanged", "EncryptionChanged", "NamedKeyChanged"})
-"""The Unavailable codes that mean that the plan used outdated metadata, so the steps must be planned again."""
+"""The error codes of Unavailable which mean that a transaction's plan used outdated metadata, so its steps must be
+planned again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,8 +61,8 @@ class Transactions:
                 [(type(step).__name__, normalize_for_idempotency_key(step)) for step in steps], order="sorted"
             )
             request = self.operations.keys.mask_digest(blake3(asked).digest()).hex()
-        # Even a retry that is denied gets the first result. So the idempotency key includes the user or role, not only
-        # the account.
+        # A retry gets the result of the first attempt, even if the retry itself would be denied. So the idempotency key
+        # includes the user or role, not only the account.
         caller = call.principal.caller
         key = call.idempotency_key("Transact", "", "", (caller.parent_arn or caller.arn, None if is_token else request))
         try:

@@ -146,8 +146,8 @@ class _ErasureSet:
             )
 
     def read_key(self, path: str) -> StoredKey:
-        """Read the versions of the key in the folder `path` from all drives of the set. The name in the result is
-        empty."""
+        """Read the versions of the key in the folder `path` from all drives of the erasure set. The key's name is left
+        empty in the result."""
         votes: dict[str, _Votes] = {}
         faults: dict[Drive, str] = {}
         for drive, drive_index in self.available_drives.items():

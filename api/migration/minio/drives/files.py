@@ -128,7 +128,7 @@ def hash_file_metadata(folders: Iterable[Path]) -> int:
     """
     total = 0
     for top in folders:
-        # Not hashed, because the takeover itself rewrites `format.json*`.
+        # Left out of the hash of MinIO's files, because the takeover itself rewrites `format.json*`.
         of_move = f"{top}/{MINIO_SYSTEM_FOLDER}/format.json"
         stack: list[Iterator[os.DirEntry[str]]] = [
             (one for one in _scan_directory(top) if one.name not in _IGNORED_TOP_FOLDERS)

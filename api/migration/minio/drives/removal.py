@@ -86,8 +86,8 @@ def _write_journal(drives: Sequence[Path], journal: MoveJournal) -> None:
 
 
 def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
-    """Repeat the removals that the drives' journals list, and return the newest journal. Return None if the move has
-    not started to remove files.
+    """Repeat the removals of MinIO's files that the journals on the drives list, and return the newest journal. Return
+    None if the takeover has not started to remove files.
 
     Raises OSError if a drive fails, and Corrupt (Unreadable) if all journals are damaged.
     """
@@ -101,8 +101,8 @@ def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
     if damaged and not journals:
         advice = "To continue, replace its content with {}; the keys of the last batch may then be reported as lost"
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
-    # Repeat the removals only if MinIO is still locked out of all drives. Otherwise MinIO may have written the same
-    # keys again.
+    # Repeat the removal of MinIO's files only if MinIO is still locked out of all drives. Otherwise MinIO may have
+    # written the same keys again.
     if all(is_minio_locked_out(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
         for journal in {one.versions: one for one in journals if one.files}.values():
             _remove_journal_paths(drives, journal)

@@ -144,7 +144,7 @@ def scan_minio_drives(
         for what, reason in (*plan.losses.items(), *_find_risky_sign_in_settings(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
-        # No access key belongs to MINIO_ROOT_USER, so that variable may have the wrong value.
+        # No access key on the drives belongs to the user in MINIO_ROOT_USER, so that variable may have the wrong value.
         if not any(key.of_root for key in plan.keys.values()):
             for name, parent in plan.owners_of_orphaned_keys.items():
                 remedy = (

@@ -1,5 +1,5 @@
-"""Imports the data on MinIO's drives. The master key's name and the users are imported first, because objects and
-bucket policies refer to them."""
+"""Imports the data on MinIO's drives. The name of MinIO's master encryption key and the users are imported first,
+because objects and bucket policies refer to them."""
 
 from collections.abc import Callable
 from typing import NamedTuple

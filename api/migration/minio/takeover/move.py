@@ -102,7 +102,8 @@ class MinioKeyRemover(SourceRemover):
         self._batch_bytes_max = self._next_batch_size_limit()
 
     def begin(self) -> MoveJournal:
-        """Lock MinIO out of the drives, unless the move has already begun, and return the journal.
+        """Lock MinIO out of the drives, unless moving its data has already begun, and return the journal of removed
+        files.
 
         Raises Refused (MinioChanged) if MinIO has changed its data. The drives then remain usable for MinIO.
         """
@@ -141,14 +142,14 @@ class MinioKeyRemover(SourceRemover):
         return int(min((free_bytes(one.folders[0]) - one.reserve) / one.bytes_per_byte for one in self._spaces))
 
     def _next_batch_size_limit(self) -> int:
-        """Return the size limit of the next batch. Half of the free space is left for metadata and for estimation
-        errors."""
+        """Return the size limit of the next batch of objects to move from MinIO. Half of the free space is left for
+        metadata and for estimation errors."""
         most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES
         return max(CHUNK_BYTES, min(self._content_capacity_bytes() // 2, most))
 
     def _require_space_freed(self, free_before: int, size: int) -> None:
-        """Wait until a removal has freed space. Raises Refused (NothingFreed) if it frees none and the remaining data
-        would not fit as a copy."""
+        """Wait until the removal of MinIO's files has freed space. Raises Refused (NothingFreed) if it frees none and
+        there is not enough space to copy the remaining data while keeping the originals."""
         if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_capacity_bytes():
             return
         until = time.monotonic() + _SPACE_RELEASE_TIMEOUT_S

@@ -154,7 +154,8 @@ class TakeoverPlan:
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
             for_small, for_large = share * small + len(group) * rows, share * large
-            # During a move, small objects may need space before large objects free theirs, or vice versa.
+            # While MinIO's data is being moved, the copies of small objects may need space before the removal of large
+            # objects frees any, or vice versa.
             if self.moves:
                 freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
                 for_small = max(0, for_small - freed_share * found.freed_small)
@@ -182,7 +183,8 @@ class TakeoverPlan:
         ) * storage.copies, kept * large * storage.overhead_factor + extra
 
     def describe_space_shortage(self) -> str:
-        """Return an explanation with advice if the data does not fit, and otherwise an empty string."""
+        """Return an explanation with advice if MinIO's data does not fit into the free space, and otherwise an empty
+        string."""
         if not (shortages := "; ".join(str(one) for one in self.space_by_file_system() if not one.fits)):
             return ""
         elsewhere = "free or add space, or start Trilith on other drives and run `trilith import minio FOLDER...`"
@@ -290,8 +292,8 @@ def require_losses_accepted(losses: ReportedItems, *, is_moved: bool = False) ->
 
 
 def require_minio_changes_accepted(fingerprint: str, folders: Sequence[Path]) -> None:
-    """Check that the user has agreed to ignore MinIO's changes since the takeover. Raises Refused (MinioChanged) unless
-    TRILITH_ACCEPT_LOSSES matches this fingerprint."""
+    """Check that the user has agreed to ignore the changes that MinIO made to its data since the takeover. Raises
+    Refused (MinioChanged) unless TRILITH_ACCEPT_LOSSES matches the given fingerprint (a hash of MinIO's data)."""
     if os.environ.get(ACCEPT_LOSSES_VARIABLE) != (value := f"changes-{fingerprint[:8]}"):
         raise Refused(
             "MinioChanged",

@@ -100,7 +100,7 @@ from cluster.local.takeover import (
 from cluster.ports import format_listen_address
 from cluster.text import human_bytes, plural, plural_with_commas
 
-_NAMES_MAX = 5  # how many non-imported items are stored for `trilith status`
+_NAMES_MAX = 5  # how many of MinIO's items that were not imported are stored for `trilith status` to list
 _PROGRESS_INTERVAL_S = 10.0
 _RETRIES, _RETRY_S = 5, 10.0  # the pause between retries is longer than a leader election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
@@ -109,8 +109,8 @@ _RETRY_AFTER_S = 5
 
 
 class _CopyComplete(Refused):
-    """Raised when the copy is complete, to stop the temporary host on the private ports. Any error in a startup step
-    stops the host."""
+    """Raised when MinIO's data is completely copied, to stop the temporary host that runs on private ports during the
+    takeover. An exception serves for this because any error in a startup step stops the host."""
 
     def __init__(self, outcome: VolumeImportResult) -> None:
         super().__init__("TakingOver", "all of MinIO's data has been copied")
@@ -212,7 +212,7 @@ class Takeover:
             )
         planned = TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=True)
         moves = earlier is not None or (state.moves if asks_move is None else asks_move)
-        # The user may switch between copying and moving until the first of MinIO's files is removed.
+        # The user may switch between copying MinIO's data and moving it until the first of MinIO's files is removed.
         if moves != state.moves:
             if moves and earlier is None:
                 self._print_and_check_plan(dataclasses.replace(planned, has_copies=True))

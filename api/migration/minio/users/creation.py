@@ -96,7 +96,7 @@ class UserImporter:
         arn, notes = f"arn:aws:iam::{account}:policy/{name}", self._plan.notes
         what = f"tokens of OpenID Connect that name the policy {name}"
         notes[what] = "they get the policies that exist in this cluster, and so may have more permissions than in MinIO"
-        with suppress(Refused):  # the name is invalid in this cluster, or conflicts with another policy
+        with suppress(Refused):  # the policy's name is invalid in this cluster, or conflicts with another policy
             if (found := self._find_iam_entity("Policy", name, PolicyArn=arn)) is None:
                 self._call_iam_action("CreatePolicy", PolicyName=name, PolicyDocument=_DENY_ALL_PLACEHOLDER)
             if found is None or self._fetch_policy_document(found) == _DENY_ALL_PLACEHOLDER:
@@ -184,8 +184,8 @@ class UserImporter:
     def _create_external_identities(self) -> None:
         """Create the local users and groups that represent external identities from LDAP and OpenID Connect.
 
-        Only the LDAP directory has the members of a group. So if one of these cannot be created, all LDAP users are
-        treated as lacking its policies.
+        Only the LDAP directory knows the members of a group. So if one of these groups cannot be created, all LDAP
+        users are treated as lacking its policies.
         """
         plan = self._plan
         for name, one in plan.stand_ins.items():
@@ -246,8 +246,8 @@ class UserImporter:
             raise Refused("NoSuchPolicy", "the policy was not imported")
 
     def _create_access_key(self, name: str, key: PlannedKey) -> None:
-        # An earlier release imported such a key of MinIO's root user as a restricted user with a different IAM path.
-        # That user keeps its policy, and does not become an administrator.
+        # An earlier release imported such an access key of MinIO's root user as a restricted user with a different IAM
+        # path. That user keeps its policy, and does not become an administrator.
         if key.of_root and self._ensure_user(name, ROOT_KEYS_PATH):
             self._call_iam_action("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR_POLICY_ARN)
         if name not in self._list_access_keys(key.user):
@@ -280,8 +280,8 @@ def _fetch_account_id(access: ConnectionSettings) -> str:
 
 
 def _normalize_policy(document: str) -> object:
-    """Return a normalized form of a policy, for comparison. It is based on the translated policy, because a cluster at
-    a lower feature level has stored only the translation."""
+    """Return a normalized form of a policy, for comparison. It is based on the policy as translated from MinIO's
+    syntax, because a cluster at a lower feature level has stored only that translation."""
     return _lists_to_sets(json.loads(parse(document, "identity").translation or document))
 
 

@@ -259,8 +259,8 @@ class UserPlan:
         return iam_name_for_external_identity(user)
 
     def _drop_keys_of_users_missing_a_deny(self) -> None:
-        """Remove the access keys of users who would lack a Deny. An unreadable list of policies or members is assumed
-        to contain every policy or every user."""
+        """Remove the access keys of users who would lose a Deny statement in the import. An unreadable list of policies
+        or group members is assumed to contain every policy or every user."""
         export = self.export
         every = [*export.policies, *self._names_of_unreadable_iam_items("policy ")]
         holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]

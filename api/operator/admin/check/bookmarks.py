@@ -68,7 +68,7 @@ class Bookmarks:
     def load[T](self, name: str, kind: type[T]) -> T | None:
         """Return the progress that the interrupted check saved for the phase `name`, or None."""
         if isinstance(part := self._parts.get(name), msgspec.Raw):
-            with suppress(*UNDECODABLE):  # a different release may have written the bookmark
+            with suppress(*UNDECODABLE):  # a different release may have saved this progress
                 return msgspec.msgpack.decode(part, type=kind)
         return None
 

@@ -115,8 +115,8 @@ async def _delete_version_or_upload(meta: MetaCalls, reference: ChunkReferences)
         version = found.version
         if version.revision != reference.revision:
             return False
-        # A null version has no id of its own, so make the delete conditional. A version that has replaced it in the
-        # meantime differs at least in its creation time.
+        # A null version has no id of its own, so make the delete conditional. Another null version that has replaced it
+        # in the meantime differs at least in its creation time.
         same = Condition(if_match=(version.etag,), if_made_ms=version.created_ms, if_size=version.size)
         command = DeleteObject(bucket, key, same, which)
         done = await meta.client.commit(command, deadline=meta.deadline(), buckets={bucket: found.bucket.bucket_id})

@@ -1,6 +1,7 @@
-"""Checks that the object key of each version and upload that uses a named key can be decrypted.
+"""Checks that the per-object encryption key can be decrypted, for each version and upload that is encrypted with a
+named key (a KMS key).
 
-Intact replicas are useless without the object key.
+Intact replicas are useless without the object's encryption key.
 """
 
 from collections.abc import Iterator
@@ -34,10 +35,10 @@ class UndecryptableObject(msgspec.Struct):
 
 
 class KeyDecryptionResults(msgspec.Struct):
-    """The result of decrypting object keys: how many were `decrypted`, and how many `failed`.
+    """The result of decrypting the objects' own encryption keys: how many were `decrypted`, and how many `failed`.
 
-    `objects` lists the first failures. `unchecked` maps the name of each named key that could not be tried to the
-    reason.
+    `objects` lists the first failures. `unchecked` maps the name of each named key (KMS key) that could not be tried to
+    the reason.
     """
 
     decrypted: int = 0
@@ -48,8 +49,8 @@ class KeyDecryptionResults(msgspec.Struct):
 
 
 async def verify_object_keys(admin: Admin, keys: KeyService, scope: Name | None) -> KeyDecryptionResults:
-    """Try to decrypt all object keys in `scope`. Keys whose named key was removed are reported by
-    `MetadataDiskComparison`."""
+    """Try to decrypt the per-object encryption keys of all objects in `scope`. Objects whose named key (KMS key) was
+    removed are reported by `MetadataDiskComparison`."""
     read, meta = KeyDecryptionResults(), admin.meta
     used = {
         one.key.key_id: ALL_KEY_VERSIONS for one in await read_named_keys(meta) if one.key and one.used_key_versions

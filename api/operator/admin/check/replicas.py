@@ -219,8 +219,8 @@ class ReplicaCheck:
         async with throttled():
             there = await self._find_files_on_disks(chunks, everywhere=everywhere)
             located = [LocatedChunk.of(chunk, there) for chunk in chunks]
-            # Count unlisted replicas only for under-replicated files. For other files they are surplus, such as the
-            # replicas on a drained disk.
+            # Count replicas that the metadata does not list only for under-replicated files. For other files such
+            # replicas are surplus, like those left on a drained disk.
             unknown = [
                 (file, file.disks_missing_from_metadata(there))
                 for one in located
@@ -274,8 +274,8 @@ class ReplicaCheck:
                     scanned.endangered_places.append(one.chunk.row_id)
             if (fault := self._find_chunk_fault(one, {}, {})) is None:
                 return
-            # Chunks whose only fault is replicas on a shared host or drive may fill only half of the suspects list, so
-            # that they cannot displace lost chunks.
+            # Chunks whose only fault is that their replicas share a host or drive may fill only half of the list of
+            # suspect chunks, so that they cannot displace lost chunks.
             if len(suspects) < (FAULTS_MAX if fault.is_under_replicated else FAULTS_MAX // 2):
                 suspects.append(one.chunk.row_id)
             else:
@@ -388,8 +388,8 @@ class ReplicaCheck:
                     await self._meta.commit(DropSurplusReplicas(scheme, batch))
 
     def _find_chunk_fault(self, one: LocatedChunk, there: FileIdsByDisk, corrupt: FileIdsByDisk) -> ChunkFault | None:
-        """Return the fault of a chunk, or None. `there` has the good files of each disk, and `corrupt` the corrupt
-        ones."""
+        """Return what is wrong with a chunk's replicas, or None. `there` has the good files of each disk, and `corrupt`
+        the corrupt ones."""
         chunk = one.with_current_holders()
         lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
         found = one.expected_redundancy()

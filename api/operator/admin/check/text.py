@@ -225,7 +225,8 @@ def _describe_reference_count(found: int, stored: int | None) -> str:
 
 
 def _describe_wrong_counters(counters: WrongCounters) -> Iterator[str]:
-    """Yield a line for each wrong counter that is not reported with an affected object."""
+    """Yield a line for each counter in the metadata that has a wrong value, unless it is already reported with an
+    affected object."""
     unused = [one for one in counters.chunks if not one.found]
     for one in unused[:SHOWN_MAX]:
         yield f"chunk {one.chunk_id} {_describe_reference_count(one.found, one.stored)}"

@@ -19,7 +19,8 @@ async def list_disks(meta: MetaClient, nodes: Nodes) -> DiskList:
 
 
 def describe_disks(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[ListedDisk]:
-    """Yield every disk in use, sorted by name. `now_ms` is the current state time."""
+    """Yield every disk in use, sorted by name. `now_ms` is the current time according to the metadata's clock (the
+    state time)."""
     by_disk = {state.disk_id: state for state in states if state.connected and not (state.unused or state.silent)}
     draining = {} if info.repair is None else info.repair.draining
     for disk in sorted(disks_in_use(info), key=lambda disk: (disk.node, disk.disk_id)):

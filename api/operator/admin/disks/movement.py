@@ -115,9 +115,10 @@ async def why_disk_is_needed(admin: Admin, disk: Disk, size: int) -> str | None:
 
 
 def why_zone_redundancy_is_lost(info: SpaceInfo, disk: Disk) -> str | None:
-    """Return the reason why writes would not survive the loss of a zone without `disk` and all drained disks, or None.
+    """Return the reason why writes would not survive the loss of a zone once `disk` and all drained disks are gone, or
+    None.
 
-    Nothing is lost if each remaining zone has a single disk, because any two disks are then in different zones.
+    No redundancy is lost if each remaining zone has a single disk, because any two disks are then in different zones.
     """
     left = Zones.from_disks(
         each for each in info.disks if each.state == "active" and each.weight and each.disk_id != disk.disk_id
@@ -197,6 +198,6 @@ async def why_disks_cannot_hold_schemes(admin: Admin, disks: Collection[Disk], c
     classes = (await admin.read_space()).classes.values()
     schemes = [one.storage_class.scheme for one in classes]
     # Without storage classes, STANDARD has all zones of the cluster, and `why_zone_redundancy_is_lost` already checks
-    # them.
+    # those zones.
     reason = describe_new_disk_shortage([*schemes, Replicated(admin.config.copies)], disks, after) if schemes else None
     return reason and f"a storage class would lose its protection: {reason}"

@@ -61,8 +61,9 @@ async def _execute_removal(admin: Admin, name: str, request: DiskRemoval, on_pla
     planned = await plan_removal(admin, name)
     await on_plan(planned)
     if not request.plan:
-        # A client that disconnects must not cancel the search for last replicas, which follows the commit. The shield
-        # is bounded, because each call of that search has a deadline.
+        # A client that disconnects must not cancel the search for chunks whose last replica is on the disk, which
+        # follows the commit. Shielding the search from cancellation cannot block forever, because each of its calls has
+        # a deadline.
         with trio.CancelScope(shield=True):
             await apply_disk_removal(admin, planned, lose_chunks=request.lose_chunks)
         return _build_disk_outcome(planned, planned.describe() if planned.disk is None else f"{name} was removed")

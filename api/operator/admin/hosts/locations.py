@@ -21,11 +21,12 @@ from metaraft.protocol.messages import Method, decode_members
 from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 
 _MEMBERSHIP_S = 5.0
-"""Timeout of a request for the membership."""
+"""The timeout of a request for the list of metadata members."""
 
 
 _HOSTS_MIN = 3
-"""With fewer hosts than this, one host runs at least half of the members."""
+"""With fewer hosts than this, one host runs at least half of the metadata members, so losing that host loses the
+quorum."""
 
 
 class MemberLocation(msgspec.Struct, frozen=True):

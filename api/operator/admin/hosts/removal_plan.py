@@ -133,7 +133,7 @@ def _choose_replacement_members(
     found: dict[str, TcpAddress | None] = {}
     for member in members:
         if member.host == host:
-            # If four members count towards the quorum, the replacement of this member may already be one of them.
+            # If four members count towards the quorum, the member that replaces this one may already be among them.
             is_surplus = member.joining or counted == _MEMBERS_MIN + 1
             found[member.name] = None if is_surplus or not addresses else addresses.pop(0)
             counted -= not member.joining and found[member.name] is None

@@ -97,7 +97,8 @@ async def apply_host_removal(
         await hand_over(name, successor_address)
     for disk in plan.disks:
         await _remove_disk_when_drained(admin, disk, report, lose_chunks=lose_chunks)
-    # An earlier run may have been interrupted between the removal of a disk and this check for last replicas.
+    # An earlier run may have been interrupted between the removal of a disk and this check whether that disk has the
+    # last replica of a chunk.
     removed = {disk.disk_id: disk.node for disk in (await admin.read_space()).disks if disk.node in plan.chunkds}
     earlier = removed.keys() - {disk.disk_id for disk in plan.disks}
     if not lose_chunks and (restored := await undo_disk_removal_if_unsafe(admin.meta, sorted(earlier))) is not None:

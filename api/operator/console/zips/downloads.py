@@ -91,7 +91,8 @@ class ZipDownloads:
         self._running = 0
 
     async def plan_download(self, request: Request) -> Response:
-        """Check that each selected object can be read, and return a `ZipPlan` with the download ticket.
+        """Check that each selected object can be read, and return a `ZipPlan` with the ticket with which the zip file
+        is then downloaded.
 
         Raises Refused: MalformedJSON for an invalid body, TooManyEntries if the selection is too large, or the error of
         a failed listing.
@@ -134,7 +135,8 @@ class ZipDownloads:
         Raises Refused (AccessDenied) if the ticket's signature is wrong, and Refused (EntityTooLarge) if the form is
         too large.
         """
-        # Allow four times the selection's size, because percent-encoding enlarges the ticket.
+        # Allow four times the size of the selection of objects, because percent-encoding enlarges the download ticket
+        # that contains it.
         form = await read_small_body(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
         proof, _, text = parse_query(form).get("ticket", "").partition(" ")
         if not hmac.compare_digest(proof.encode(), _sign_download_ticket(request, text).encode()):
@@ -267,8 +269,8 @@ def _error_from_response(response: Response) -> TrilithError:
 
 
 def _sign_download_ticket(request: Request, selection: str) -> str:
-    """Return the HMAC that signs a download ticket. Only the server can compute it, because scripts in the browser do
-    not have the session's secret key."""
+    """Return the HMAC that signs the ticket that authorizes a zip download. Only the server can compute it, because
+    scripts in the browser do not have the session's secret key."""
     return hmac.new(request.headers["authorization"].encode(), f"zip {selection}".encode(), "sha256").hexdigest()
 
 

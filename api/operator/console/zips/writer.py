@@ -74,7 +74,7 @@ async def stream_zip(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
                             if written := pending.take_buffered_bytes():
                                 yield written
     except TrilithError:
-        # Padding, so that readers do not mistake a nested zip file's directory for ours.
+        # Padding, so that readers do not mistake the central directory of a nested zip file for that of the outer file.
         yield bytes(_END_RECORD_SEARCH_BYTES)
         raise
     yield pending.take_buffered_bytes()

@@ -110,7 +110,7 @@ async def add_service_account(admin: AdminRequest, external: ExternalUser | None
             advice = "Use `trilith key add` for the user, or rename one of them"
             raise Refused("InvalidArgument", f"{parent!r} is the name of both the root user and another user. {advice}")
         found = await admin.find_entity("user", user)
-        # An existing user with this path was left behind by an earlier call that failed.
+        # An existing user with this IAM path was left behind by an earlier call that failed.
         is_left_over = found is not None and found.entity.path == ROOT_KEYS_PATH
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
             await create_user(admin.iam_request("CreateUser", UserName=user, Path=ROOT_KEYS_PATH))

@@ -144,7 +144,8 @@ async def _edit_stored_variables(admin: AdminRequest, *names: str) -> AsyncItera
 def _translate_config_changes(
     config: Config, before: dict[str, str], after: dict[str, str], names: set[str]
 ) -> tuple[dict[str, Any], dict[str, TargetFields | None]]:
-    """Return the Trilith settings and the targets that change with these sections. A value of None removes the entry.
+    """Return the Trilith settings and the notification targets that change with these `mc admin config` sections. A
+    value of None removes the entry.
 
     Raises Refused, OSError.
     """
@@ -155,7 +156,8 @@ def _translate_config_changes(
         return {name: value for name, value in variables.items() if name.startswith(prefixes)}
 
     given = filter_by_prefix(read_startup_variables().variables)
-    # Ignore the file paths of previous targets: the files may be gone, and only the targets' names are needed.
+    # Ignore the file paths in the previous notification targets: the files may be gone, and only the targets' names are
+    # needed.
     without_files = {
         name: value
         for name, value in filter_by_prefix(before).items()

@@ -99,7 +99,8 @@ class AdminDialect:
     it."""
 
     read_metrics: ReadMetrics
-    """The function that reads the metrics. It is set when the operator port is built, which serves the same metrics."""
+    """The function that reads the metrics. It is set when the application for the operator port is built, because that
+    port serves the same metrics."""
 
     def __init__(self, parts: AdminComponents, buffers: BufferPool) -> None:
         self._parts = parts

@@ -21,7 +21,7 @@ async def _get_key_status(admin: AdminRequest) -> object:
     await admin.authorize_admin_action("trilith:ReadNamedKeys")
     name = admin.query.get("key-id", ["default"])[0]
     keys = (await admin.parts.keys.show_all_keys(admin.call)).keys
-    # The key `default` is always reported as working, because it is created on first use.
+    # The encryption key `default` is always reported as working, because it is created on first use.
     problems = {"default": ""} | {
         key.name: key.problem or ("" if key.enabled else "the key is disabled") for key in keys
     }

@@ -9,11 +9,11 @@ from cluster.errors import Refused
 from cluster.input_files import read_text
 
 type TargetFields = dict[str, str]
-"""A target's fields, as the operator API accepts them."""
+"""The fields of a notification target, as the operator API accepts them."""
 
 
 class _TargetVariables:
-    """Reads the `MINIO_NOTIFY_*` variables of one target."""
+    """Reads the `MINIO_NOTIFY_*` variables of one notification target."""
 
     def __init__(self, variables: MinioVariables, kind: str, suffix: str) -> None:
         self._variables, self._prefix, self._ending = variables, f"NOTIFY_{kind}_", suffix
@@ -30,8 +30,8 @@ class _TargetVariables:
 
 
 def targets_from_variables(variables: MinioVariables) -> dict[str, TargetFields]:
-    """Return the enabled targets, keyed by the names that MinIO's ARNs resolve to: `ID`, or `ID-KIND` if kinds share an
-    id.
+    """Return the enabled notification targets, keyed by the names that MinIO's ARNs resolve to: `ID`, or `ID-KIND` if
+    targets of different kinds share an id.
 
     Raises Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read.
     """
@@ -68,8 +68,8 @@ def _kafka_target(fields: _TargetVariables) -> TargetFields:
 
 def _nats_target(fields: _TargetVariables) -> TargetFields:
     scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
-    # Require acknowledgements for the legacy NATS Streaming too, because its consumers would silently miss a plain
-    # message.
+    # Require acknowledgements for the legacy NATS Streaming too. Its consumers do not receive ordinary NATS messages,
+    # and without acknowledgements that loss would go unnoticed.
     query = "" if fields.is_on("JETSTREAM") or fields.is_on("STREAMING") else "?jetstream=off"
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",

@@ -151,7 +151,8 @@ async def add_key(
         with suppress_refused("EntityAlreadyExists"):
             await request.commit(CreateUser(user))
         key = msgspec.structs.replace(key, external=encode_external_user(external))
-    elif is_external_iam_name(owner.name):  # the key would stay valid after the user is removed from the directory
+    # The access key would stay valid after the user is removed from the external identity provider.
+    elif is_external_iam_name(owner.name):
         raise validation_error(
             "this IAM user is a placeholder for an LDAP or OpenID Connect user, who must sign in to create access keys"
         )

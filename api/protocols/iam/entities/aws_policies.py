@@ -109,7 +109,7 @@ def overrides_built_in_policy(name: str) -> bool:
 
 
 def find_built_in_policy(name: str) -> ManagedPolicy | None:
-    """Return the built-in policy with this name, or None."""
+    """Return the built-in IAM policy with this name, or None."""
     if name not in DOCUMENTS:
         return None
     return ManagedPolicy(

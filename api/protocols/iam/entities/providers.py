@@ -75,7 +75,7 @@ class OidcProviderHandlers:
         raise _read_only_error()
 
     async def refuse_provider_change(self, request: IamRequest) -> None:
-        """Refuse any action that changes or deletes a provider.
+        """Refuse any IAM action that changes or deletes an OpenID Connect provider.
 
         Raises Refused: NoSuchEntity if the provider is not configured, otherwise NotImplemented.
         """

@@ -1,4 +1,4 @@
-"""Reads the policies of an external user."""
+"""Reads the policies of an external user (one from LDAP or OpenID Connect)."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

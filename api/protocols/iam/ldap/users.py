@@ -43,7 +43,9 @@ The two have separate limiters because unauthenticated clients can cause sign-in
 _SIGN_IN_TIMEOUT_S = 4 * SERVER_TIMEOUT_S
 _LOOKUP_TIMEOUT_S = 2.0  # how long a request waits for a lookup; a late result is used by later requests
 _RETRY_S = 15.0  # interval between lookups of a user until the first lookup succeeds
-_WATCHED_GROUPS_MAX = 32  # groups per user whose IAM placeholders are watched; others apply after the key cache expires
+# Groups per user whose placeholder IAM groups are watched for changes; changes to the rest apply after the key cache
+# expires.
+_WATCHED_GROUPS_MAX = 32
 _UNAVAILABLE_MESSAGE = "the LDAP directory is unavailable; see the event ldap_unavailable in the log for the reason"
 _DEFAULT_DURATION_S = 3600
 

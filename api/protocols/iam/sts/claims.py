@@ -26,7 +26,7 @@ def seal_claims(sealer: Sealer, token: str, claims: tuple[Claim, ...]) -> str:
 def unseal_claims(sealer: Sealer, token: str, sealed: str) -> tuple[Claim, ...]:
     """Decrypt and return the claims in the parameter `USER_INFO`.
 
-    Raises Refused (ValidationError) if this cluster did not seal them for this token.
+    Raises Refused (ValidationError) if this cluster did not encrypt them for this ID token.
     """
     try:
         text = sealer.unseal(base64.urlsafe_b64decode(sealed), f"claims {token}")

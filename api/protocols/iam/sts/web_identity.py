@@ -218,7 +218,8 @@ class WebIdentityVerifier:
         from api.protocols.iam.sts.tokens import check_jwk_set
 
         if issuer.keys is not None and issuer.lock.locked() and max_age_s == KEY_CACHE_S:
-            return issuer.keys  # a slow issuer delays only the fetching request and tokens with unknown keys
+            # A slow issuer delays only the request that fetches its keys, and tokens signed with unknown keys.
+            return issuer.keys
         async with issuer.lock:
             now = trio.current_time()
             if now - issuer.read_at >= (max_age_s if issuer.keys else KEY_REFETCH_INTERVAL_S):

@@ -34,17 +34,17 @@ class ForcedDeleteHandlers:
     authorizer: Authorizer
 
     async def delete_bucket(self, request: S3Request, ordinary: Handler) -> Response:
-        """Delete the bucket's contents, then the bucket. Without `like_minio` the header is ignored, so a non-empty
-        bucket is refused."""
+        """Handle MinIO's forced delete: delete the bucket's contents, then the bucket. Without `like_minio` the
+        force-delete header is ignored, so a non-empty bucket is refused."""
         if parse_boolean_header(request.headers, FORCE_DELETE) and request.like_minio:
             await self._delete_recursively(request, "")
         return await ordinary(request)
 
     async def delete_object(self, request: S3Request, ordinary: Handler) -> Response:
-        """Delete all versions of the key, and all keys below `KEY/`.
+        """Handle MinIO's forced delete: delete all versions of the key, and all keys below `KEY/`.
 
-        Applications also send the header where a regular delete has the same effect. That case works without
-        `like_minio` too.
+        Applications also send the force-delete header where a regular delete has the same effect. That case works
+        without `like_minio` too.
         """
         if not parse_boolean_header(request.headers, FORCE_DELETE) or "versionId" in request.query:
             return await ordinary(request)

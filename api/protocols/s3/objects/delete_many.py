@@ -86,8 +86,8 @@ class DeleteObjectsHandler:
             request.call.notes.objects = deletions.audit_records()
         if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
             raise access_denied_error(request.call.principal, "")
-        # No final authorization check is needed: each entry was either refused under the current access rules, or
-        # authorized again by its commit.
+        # The DeleteObjects request needs no final authorization check: each of its entries was either refused under the
+        # current access rules, or authorized again when its deletion was committed.
         request.call.authorization.confirmed = True
         results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
@@ -177,8 +177,8 @@ class BulkDeleter:
         return allowed
 
     async def _delete_entry_individually(self, entry: DeleteEntry) -> None:
-        # Each entry gets its own `AuthorizationState`. If the entries shared one, a policy change that denies one entry
-        # would deny all of them.
+        # Each entry of a DeleteObjects request gets its own `AuthorizationState`. If the entries shared one, a policy
+        # change that denies one entry would deny all of them.
         deletion, call = await self._authorize_entry(entry, AuthorizationState())
         request = replace(self._request, call=call)
         self.outcomes[entry] = await delete_version(

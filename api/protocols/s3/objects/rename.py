@@ -55,7 +55,8 @@ class RenameHandler:
         finally:
             # Log the new key; the audit entry's resource is the old key.
             call.notes.objects = [ObjectOutcome(name.key, "", code, "")]
-        call.authorization.confirmed = True  # a retry also counts as authorized, because its first attempt was
+        # A retried rename also counts as authorized, because its first attempt was authorized.
+        call.authorization.confirmed = True
         written = WriteResult.from_commit((name.bucket, name.key), done.results[0])
         return Response(200, (("etag", f'"{written.etag}"'), *written_version_id_headers(written)), length=0)
 

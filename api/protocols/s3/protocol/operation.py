@@ -42,5 +42,6 @@ class Operation:
         return self.matching_header_pattern(header) is not None
 
     def matching_header_pattern(self, header: str) -> str | None:
-        """Return the pattern in `understood` that matches a header name, or None."""
+        """Return the pattern in `understood` (the headers that the operation acts on) that matches a header name, or
+        None."""
         return next((word for word in self.understood if fnmatchcase(header, word)), None)
