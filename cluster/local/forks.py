@@ -25,8 +25,8 @@ _SHARED_ROLES = (CHUNK_DAEMON, MEMBER, STEWARD)
 An API process imports its additional modules after the fork, while the members elect their leader.
 """
 
-# More than the number of strings that an API process interns after the fork (measured).
-_INTERNED_STRINGS_RESERVE = 15_000
+# An API process interns about 15,000 names after the fork, and more strings that it frees again (measured).
+_INTERNED_STRINGS_RESERVE = 30_000
 
 
 def preload_modules_for_fork() -> bool:

@@ -191,8 +191,8 @@ def check_options_for_remote_clients(config: Config, access: PublicAccess) -> No
 def open_cluster_to_remote_clients(config: Config, access: PublicAccess) -> Config:
     """Start serving clients on other machines, on this host and on the hosts that join. Returns the new configuration.
 
-    Call `check_options_for_remote_clients` first. Raises Refused (OtherHosts) if the cluster already has several hosts, and
-    Unavailable if the metadata cannot be reached.
+    Call `check_options_for_remote_clients` first. Raises Refused (OtherHosts) if the cluster already has several hosts,
+    and Unavailable if the metadata cannot be reached.
     """
     host, warning = own_host_address(config), plain_http_warning(config)
     if other_host_addresses(config):
