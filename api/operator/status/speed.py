@@ -73,7 +73,10 @@ def _report_host_bottlenecks(
     for member in survey.members:
         if member.name in host.members and member.page_s > PAGE_S:
             text = f"the database of {member.name} does not fit into memory, and its drive is slow"
-            advise(f"{text}: a page takes {1000 * member.page_s:.0f} ms; use an SSD, or add memory", node=member.name)
+            advise(
+                f"{text}: reading a database page takes {1000 * member.page_s:.0f} ms; use an SSD, or add memory",
+                node=member.name,
+            )
         if member.name in host.members and member.sync_s > MEMBER_SYNC_S:
             sync_time, drive_time = f"{1000 * member.sync_s:.0f} ms", f"{1000 * member.drive_s:.1f} ms"
             if member.drive_s > MEMBER_SYNC_S:
