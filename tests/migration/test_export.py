@@ -280,7 +280,7 @@ def test_without_delete_the_target_keeps_what_only_it_has_and_does_not_publish_i
     report = site.export(target, "--delete", "--yes", code=8)
     assert {name.partition(" ")[0] for name in report["errors"]} == {"vault", "vault/kept"}
     assert target._replace(key=None).must("GET", "/box/both").body == b"older"
-    assert [target.send_bytes("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [
+    assert [target.send("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [
         404,
         404,
         200,
@@ -300,7 +300,7 @@ def test_delete_spares_the_objects_that_the_takeover_has_left_out(top, stack, co
     site.store.must("DELETE", "/box/deleted")
     report = site.export(target := minio(stack, top / "data"), "--delete", "--yes", code=8)
     assert (report["deleted"], ["OnlyCopy" in why for why in report["errors"].values()]) == (1, [True] * count)
-    assert [target.send_bytes("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
+    assert [target.send("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
 
 
 def test_encrypted_objects_arrive_in_plain_text_only_on_request(top, stack):

@@ -199,5 +199,5 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         )
         unknown = check(folder, "--read", "nowhere")
         assert (unknown.returncode, "NoSuchBucket" in unknown.stderr) == (CommandExit.NOT_FOUND, True), unknown
-        assert "if you meant a cluster directory, put it before --read" in check(folder, "--read", str(folder)).stderr
+        assert "put the DIRECTORY argument before --read" in check(folder, "--read", str(folder)).stderr
         assert check(folder, "--read", "default", "--delete-lost").returncode == CommandExit.USAGE

@@ -18,7 +18,7 @@ def export_from(server, site):
     server.run("put", site.file("data", data), "shop/data")
     with server.entered(), Service([program("minio")], [site.mode.root / "minio"], VARIABLES) as minio:
         target = minio.ready()
-        wait(lambda: target.send_bytes("GET", "/minio/admin/v3/list-canned-policies").status == 200)
+        wait(lambda: target.send("GET", "/minio/admin/v3/list-canned-policies").status == 200)
         assert "the export is complete" in server.run("export", "s3", target.url, env=variables)
         assert target._replace(key=("app", "app-secret")).must("GET", "/shop/data").body == data
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.simulated
 
 def printed(site, line):
     variables = {"TRILITH_DIR": str(site.folder)}
-    program = site.servers[0].start_command(*line.split(), "--json", env=variables, stdout=subprocess.PIPE)
+    program = site.servers[0].type(*line.split(), "--json", env=variables, stdout=subprocess.PIPE)
     output = program.communicate()[0]
     assert program.returncode == 0, (line, output)
     return json.loads(output)

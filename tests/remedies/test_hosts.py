@@ -57,7 +57,7 @@ def test_a_host_has_another_address(site):
     site.run("down")
     host = NETWORK.hosts["192.0.2.99"] = NETWORK.hosts.pop(site.servers[0].host.address)
     host.address = "192.0.2.99"
-    site.servers[0].start_command("up", site.folder)
+    site.servers[0].type("up", site.folder)
     site.follow(NEW_ADDRESS=host.address)
 
 

@@ -71,7 +71,7 @@ def test_all_facts_are_equal_after_an_import_and_after_each_kind_of_change(tmp_p
 
             old.must("DELETE", "/plain/a", headers={"x-minio-force-delete": "true"})
             assert "forced deletion" in await_equal()
-            assert new.send_bytes("GET", "/plain/a/b/c/d").status == 404
+            assert new.send("GET", "/plain/a/b/c/d").status == 404
 
             first.close()
             with minio() as elsewhere:
