@@ -75,7 +75,7 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
 @pytest.mark.parametrize(("name", "scenario", "timeout_s", "invariant"), FOUND_BY_SCENARIO)
 @pytest.mark.exhaustive
 def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
-    assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
+    assert play(scenario, 1, timeout_s)[scenario.success_counter] == 1
     (mutant,) = search.mutants_by_name([name])
     with mutant.patched_into_product(), pytest.raises(Violation, match=f"^{invariant}: "):
         play(scenario, 1, timeout_s)

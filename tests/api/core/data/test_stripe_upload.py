@@ -92,7 +92,7 @@ async def test_writes_go_on_without_a_zone_and_survive_the_loss_of_another(tmp_p
         assert await until(reported, lambda ids: len(ids) > 1) == [last.fragments[0].fragment_id] * 2  # zones a and b
         await stop(o, 0, 1)
         assert await o.content(await o.find("k"), len(data) - 2 * MIB) == data[-2 * MIB :]
-        with pytest.raises(Unavailable, match="only zone b takes"):
+        with pytest.raises(Unavailable, match="only zone b accepts"):
             await o.put("refused", data)
         await all_returned(o.disks)
 
