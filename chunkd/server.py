@@ -96,6 +96,7 @@ class ChunkServer:
             Method.COPY_MANY: self._background.copy_many,
             Method.REPORT: self._handle_corruption_report,
             Method.VERIFY: self._handle_verify,
+            Method.INSPECT: self._handle_inspect,
             Method.NOTE_READ: self._handle_read_report,
             Method.STATUS: self._handle_status,
             Method.WORKER_REPORTS: self._handle_worker_reports,
@@ -234,10 +235,20 @@ class ChunkServer:
         check_disk_id(self._node, self._store, body.disk_id)
         return _encode(messages.Verdicts(tuple(await self._verifier.verify(chunk_names(request, body.ids)))))
 
-    async def _handle_read_report(self, request: Request) -> bytes:
+    async def _handle_inspect(self, request: Request) -> bytes:
         body = decode_request(request, messages.VerifyRequest)
         check_disk_id(self._node, self._store, body.disk_id)
-        self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids))
+        names = chunk_names(request, body.ids)
+        verdicts = await self._verifier.verify(names)
+        for name, verdict in zip(names, verdicts, strict=False):
+            if verdict == "missing":
+                self._store.record_missing_chunk(name)
+        return _encode(await self._threads.read(lambda: [*map(self._store.locate_replica, names, verdicts)]))
+
+    async def _handle_read_report(self, request: Request) -> bytes:
+        body = decode_request(request, messages.ReadReport)
+        check_disk_id(self._node, self._store, body.disk_id)
+        self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids), chunk_names(request, body.young))
         return b""
 
     async def _handle_under_replicated_report(self, request: Request) -> bytes:

@@ -4,11 +4,13 @@ Rules:
 * All three kinds of verification run in time slices (turns) of the disk's budget (`chunkd.budget`).
 * After startup, the headers of chunk files are compared with the files' sizes, which finds truncated files.
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
-* Within `REVERIFY_AFTER_S`, reads cause at most one verification of each replica, and at most
-  `limits.verified_after_read_max` verifications in total. Additional replicas are left to the scrub. A restart forgets
-  which replicas were verified.
+* Within `REVERIFY_AFTER_S`, reads cause at most one routine verification of each replica, and at most
+  `limits.verified_after_read_max` in total. A restart forgets which replicas were verified.
+* Every other read causes a spot check: a read of a young chunk, a repeated read, and a read beyond that limit. Spot
+  checks have a small budget of their own, and evict nothing from the page cache. Under load, most of them are skipped.
 """
 
+import math
 import random
 import time
 from collections import OrderedDict, deque
@@ -25,6 +27,7 @@ from chunkd.store.store import Store
 from chunkd.threads import StoreThreads
 from cluster.config import Config
 from cluster.errors import Unavailable
+from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.memory import memory_budget
 
@@ -33,11 +36,22 @@ PAUSE_FACTOR = 9.0
 rate limit for background disk work is not enough, because it does not notice clients that read from the page cache."""
 
 REVERIFY_AFTER_S = 86_400.0
-"""After a read has caused a replica to be verified, more reads do not cause another verification for this long (one
-day)."""
+"""After a read has caused a replica to be verified, more reads do not cause another routine verification for this
+long (one day)."""
 
 BATCH = 1000
 """Maximum number of recently read replicas that are verified in one time slice."""
+
+SPOT_CHECK_BYTES_PER_S = 2 * MIB
+SPOT_CHECK_BURST_BYTES = 128 * MIB
+"""The budget of spot checks: the sustained rate, and how much of the unused budget is saved up. The budget covers the
+reads of a person at a terminal, and is a small fraction of what a busy disk serves."""
+
+SPOT_CHECK_BYTES_MIN = MIB
+"""The amount of the budget that the spot check of a smaller replica uses, because each check may cost a seek."""
+
+SPOT_CHECKS_WAITING_MAX = 128
+"""Maximum number of replicas that wait for a spot check. The most recently read replicas are kept."""
 
 TRUNCATION_CHECK_S = 10.0
 """Total disk time spent searching for truncated files after startup. The scrub covers the files that this search does
@@ -63,6 +77,10 @@ class Verifier:
         # When each replica was verified after a read, oldest first.
         self._verified_at: OrderedDict[ChunkName, float] = OrderedDict()
         self._queued = trio.Event()
+        # Replicas that wait for a spot check, the most recently read last.
+        self._spot_checks: OrderedDict[ChunkName, None] = OrderedDict()
+        self._spot_check_queued = trio.Event()
+        self._in_spot_check: set[ChunkName] = set()  # the replica being checked, unless it was deleted meanwhile
 
     async def run(self) -> None:
         """Scrub, and verify the replicas that were read, until cancelled."""
@@ -70,10 +88,11 @@ class Verifier:
             nursery.start_soon(self._scrub_forever)
             nursery.start_soon(self._find_truncated_files)
             nursery.start_soon(self._verify_after_reads_forever)
+            nursery.start_soon(self._spot_check_forever)
 
     def status(self) -> VerifierStatus:
         """Return the verification statistics since the daemon started."""
-        self._counts.waiting = len(self._waiting)
+        self._counts.waiting = len(self._waiting) + len(self._spot_checks)
         if self.scrub is not None:
             self._counts.scrub_per_s = self.scrub.pace.measured_rate_per_s
             self._counts.scrub_late_s = max(0, int(self.scrub.pace.seconds_behind_schedule))
@@ -84,25 +103,39 @@ class Verifier:
         `missing` for each replica that was verified. Raises Unavailable."""
         return (await self._threads.run_background(self._verify_for_one_time_slice, names))[0]
 
-    def queue_recently_read_chunks(self, names: Iterable[ChunkName]) -> None:
-        """Queue for verification the chunks that clients have read, from any disk, unless they were verified
-        recently."""
+    def queue_recently_read_chunks(self, names: Iterable[ChunkName], young: Iterable[ChunkName] = ()) -> None:
+        """Queue for verification the chunks that clients have read, from any disk. `young` has the chunks of recently
+        written objects, which get only a spot check."""
+        spot_checks: list[ChunkName] = []
         old = trio.current_time() - REVERIFY_AFTER_S
         while next(iter(self._verified_at.values()), old + 1) <= old:
             self._verified_at.popitem(last=False)
         for name in names:
-            if name in self._waiting or name in self._verified_at:
+            if name in self._waiting:
                 continue
-            if len(self._queue) + len(self._verified_at) >= self._after_read_max:
+            if name in self._verified_at:
+                spot_checks.append(name)
+            elif len(self._queue) + len(self._verified_at) >= self._after_read_max:
                 self._counts.skipped += 1
-                continue
-            self._queue.append(name)
-            self._waiting.add(name)
-            self._queued.set()
+                spot_checks.append(name)
+            else:
+                self._queue.append(name)
+                self._waiting.add(name)
+                self._queued.set()
+        if self._after_read_max:
+            for name in [*spot_checks, *young][-SPOT_CHECKS_WAITING_MAX:]:
+                self._spot_checks[name] = None
+                self._spot_checks.move_to_end(name)
+                self._spot_check_queued.set()
+            while len(self._spot_checks) > SPOT_CHECKS_WAITING_MAX:
+                self._spot_checks.popitem(last=False)
 
     def record_deleted_replicas(self, names: Iterable[ChunkName]) -> None:
         """Record that these replicas are being deleted, so that they are not reported as missing."""
-        self._waiting.difference_update(names)
+        for name in names:
+            self._waiting.discard(name)
+            self._in_spot_check.discard(name)
+            self._spot_checks.pop(name, None)
 
     async def _scrub_forever(self) -> None:
         self.scrub = scrub = await self._threads.read(Scrub, self._store, self._verify, self._directory, self._scrub_s)
@@ -159,7 +192,38 @@ class Verifier:
             self._waiting.discard(name)
         return took_s
 
+    async def _spot_check_forever(self) -> None:
+        """Check the most recently read replica whenever the budget of spot checks allows it."""
+        paid_until = -math.inf  # the time at which the budget has covered all checks so far
+        while True:
+            await self._spot_check_queued.wait()
+            self._spot_check_queued = trio.Event()
+            while self._spot_checks:
+                name, _ = self._spot_checks.popitem()
+                self._in_spot_check = {name}
+                try:
+                    verdict, size, took_s = await self._threads.run_background(self._spot_check, name)
+                except Unavailable as error:
+                    _log.warning("verification_interrupted", reason=error.message)
+                    await trio.sleep(STEP_WAIT_S_MAX)
+                    continue
+                self._counts.after_read += 1
+                if verdict == "missing" and name in self._in_spot_check:
+                    self._store.record_missing_chunk(name)
+                now = trio.current_time()
+                paid_until = max(paid_until, now - SPOT_CHECK_BURST_BYTES / SPOT_CHECK_BYTES_PER_S)
+                paid_until += max(size, SPOT_CHECK_BYTES_MIN) / SPOT_CHECK_BYTES_PER_S
+                await trio.sleep_until(max(paid_until, now + PAUSE_FACTOR * took_s))
+
     # ---- methods that run in the background thread
+
+    def _spot_check(self, name: ChunkName) -> tuple[Verdict, int, float]:
+        """Verify one replica, in the page cache if it is there. Return the result, the replica's size and the elapsed
+        time."""
+        began = time.monotonic()
+        verdict = self._verify(name, use_cache=True)
+        [file] = self._store.replica_files([name])
+        return verdict, file.bytes if file else 0, time.monotonic() - began
 
     def _chunk_files(self) -> Iterator[ChunkName]:
         """Yield the names of all chunk files, visiting the folders in random order so that each start covers different
@@ -191,12 +255,12 @@ class Verifier:
                 break
         return verdicts, time.monotonic() - began
 
-    def _verify(self, name: ChunkName) -> Verdict:
+    def _verify(self, name: ChunkName, *, use_cache: bool = False) -> Verdict:
         """Verify one replica, update the statistics, and return `good`, `bad` or `missing`. Raises Unavailable
         (Loading, Overloaded)."""
         errors = self._store.health.errors
         try:
-            verdict = self._store.verify_and_quarantine(name)
+            verdict = self._store.verify_and_quarantine(name, use_cache=use_cache)
         except Unavailable as error:
             if error.code in ("Loading", "Overloaded"):
                 raise

@@ -210,7 +210,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     scrub_interval_s: float = 21600.0  # interval in which a member verifies all its rows, in the background: 6 hours
     absent_after_s: float = 900.0  # a daemon's replicas are recreated elsewhere after it is down for 15 minutes
     chunk_scrub_s: float = 1209600.0  # interval in which a chunk daemon verifies all its replicas: 14 days
-    verify_after_read_age_s: float = 600.0  # reading an object younger than this does not verify all its replicas
+    verify_after_read_age_s: float = 600.0  # reading a younger object causes only spot checks of its replicas
     space_age_s: float = 1.0  # how long an API process may cache the metadata revision and the disk list
 
 

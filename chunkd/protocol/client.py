@@ -724,12 +724,26 @@ class ChunkClient:
             raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} verdicts for {len(ids)} chunks")
         return found
 
-    async def report_chunk_reads(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
-        """Report chunks that clients have read, so that the daemon verifies its replicas of them later.
+    async def inspect(
+        self, ids: Sequence[bytes], *, deadline: float, space: int = 1
+    ) -> Sequence[messages.InspectedReplica]:
+        """Have the daemon verify replicas as `verify` does, and also return the file of each replica."""
+        body = messages.VerifyRequest(tuple(ids), self.disk_id)
+        found = await self._call(Method.INSPECT, body, list[messages.InspectedReplica], deadline, "", space)
+        if not 0 < len(found) <= len(ids):
+            raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} results for {len(ids)} chunks")
+        return found
+
+    async def report_chunk_reads(
+        self, ids: Sequence[bytes], *, young: Sequence[bytes] = (), deadline: float, space: int = 1
+    ) -> None:
+        """Report chunks that clients have read, so that the daemon verifies its replicas of them later. `young` has the
+        chunks of recently written objects.
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
-        await self._send(Method.NOTE_READ, messages.VerifyRequest(tuple(ids), self.disk_id), deadline, "", space)
+        body = messages.ReadReport(tuple(ids), self.disk_id, tuple(young))
+        await self._send(Method.NOTE_READ, body, deadline, "", space)
 
     async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         """Report under-replicated chunks, which the daemon need not store itself. `dropped` means that the caller had

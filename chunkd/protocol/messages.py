@@ -99,6 +99,7 @@ class Method(IntEnum):
     RELAY = 26
     UNDELETE = 27
     PUT_SHARED = 28
+    INSPECT = 29
     LOGS = 40
 
 
@@ -300,10 +301,30 @@ class ReportResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Request to verify replicas: immediately (VERIFY), or later because clients have read the chunks (NOTE_READ)."""
+    """Request to verify replicas immediately (VERIFY, INSPECT)."""
 
     ids: ChunkIds
     disk_id: bytes
+
+
+class ReadReport(VerifyRequest, frozen=True, array_like=True):
+    """Reports chunks that clients have read, so that the daemon verifies its replicas later (NOTE_READ). `young` has
+    the chunks of recently written objects, which are not in `ids`. Daemons of earlier releases ignore `young`."""
+
+    young: ChunkIds = ()
+
+
+class InspectedReplica(msgspec.Struct, frozen=True, array_like=True):
+    """The result of verifying a replica, and the absolute path of its file, which is empty if the replica is missing.
+    `offset` is the position of the chunk's first byte in that file.
+
+    The response to INSPECT is a list of these. Like `Verdicts`, it may cover only the first ids of the request.
+    """
+
+    verdict: Verdict
+    path: bytes = b""
+    offset: Count = 0
+    is_packed: bool = False
 
 
 class Verdicts(msgspec.Struct, frozen=True, array_like=True):

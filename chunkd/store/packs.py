@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from chunkd.protocol.messages import Verdict
 from chunkd.store.health import OUT_OF_RESOURCES
@@ -260,6 +261,14 @@ class Packs:
             if (record := self.table.find(name)) and name not in self.table.corrupt:
                 return record.size, self._layout.pack_path(self._pack_id(record)).stat().st_mtime
         return None
+
+    def locate(self, name: ChunkName) -> tuple[Path, int] | None:
+        """Return the pack file that has a chunk's record, even a quarantined one, and the offset of the chunk's first
+        byte in that file. Return None if the chunk is not in a pack."""
+        with self.table.guard:
+            if (record := self.table.find(name)) is None:
+                return None
+            return self._layout.pack_path(self._pack_id(record)), record.end - record.length
 
     # ---- writing and deleting
 

@@ -153,13 +153,15 @@ class PackedChunk:
         """Do nothing, because the pack file was closed after the chunk was read."""
 
 
-def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: DiskHealth) -> str | None:
+def verify_replica(
+    disk: Disk, path: Path, name: bytes, *, sync: bool, health: DiskHealth, use_cache: bool = False
+) -> str | None:
     """Verify an entire chunk file, reading from the disk and not from the page cache. Return what is wrong with it, or
     None.
 
     The file stays in the page cache afterwards only if it was there before, so that it evicts nothing that clients
     read. `sync` makes the file durable first. If the data is valid but the header is damaged, the header is rewritten,
-    provided that the disk accepts writes.
+    provided that the disk accepts writes. With `use_cache`, a file in the page cache is verified there instead.
 
     Raises FileNotFoundError, and the OSError of the sync. A read error counts as corruption.
     """
@@ -169,7 +171,8 @@ def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool, health: D
             disk.fdatasync(fd)
         file_bytes = disk.size(fd)
         was_cached = _is_cached(disk, fd, file_bytes // 2)
-        disk.drop_cache(fd)
+        if not use_cache:
+            disk.drop_cache(fd)
         try:
             _verify_blocks(chunk := FileChunk(disk, fd, name), file_bytes)
         except Corrupt as error:

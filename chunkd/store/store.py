@@ -30,7 +30,7 @@ from pathlib import Path
 
 from chunkd.protocol.cached_files import folder_for_cached_reads
 from chunkd.protocol.chunk_format import DATA_OFFSET
-from chunkd.protocol.messages import DiskState, ReplicaFile, Verdict
+from chunkd.protocol.messages import DiskState, InspectedReplica, ReplicaFile, Verdict
 from chunkd.store import layout
 from chunkd.store.capacity import Capacity, file_size
 from chunkd.store.compaction import Compaction
@@ -576,6 +576,17 @@ class Store:
         size, written_at = found
         return ReplicaFile(size, max(0.0, self._wall() - max(written_at, self._started_at)))
 
+    def locate_replica(self, name: ChunkName, verdict: Verdict) -> InspectedReplica:
+        """Return the result of a replica's verification together with the replica's file, which may be a pack or a file
+        in the quarantine."""
+        if verdict == "missing":
+            return InspectedReplica(verdict)
+        if packed := self.packs.locate(name):
+            return InspectedReplica(verdict, bytes(packed[0].absolute()), packed[1], is_packed=True)
+        is_quarantined = verdict == "bad" and name in self._quarantined
+        path = self._layout.quarantine_path(name) if is_quarantined else self._layout.chunk_path(name)
+        return InspectedReplica(verdict, bytes(path.absolute()), DATA_OFFSET)
+
     # ---- renew, delete, report
 
     def renew(self, names: Sequence[ChunkName], seen: int) -> list[bool]:
@@ -646,8 +657,9 @@ class Store:
         except (Corrupt, OSError):
             return True
 
-    def verify_and_quarantine(self, name: ChunkName) -> Verdict:
-        """Verify an entire replica, quarantine it if it is corrupt, and return `good`, `bad` or `missing`.
+    def verify_and_quarantine(self, name: ChunkName, *, use_cache: bool = False) -> Verdict:
+        """Verify an entire replica, quarantine it if it is corrupt, and return `good`, `bad` or `missing`. With
+        `use_cache`, a chunk file in the page cache is not read from the drive.
 
         Raises Unavailable if the replica cannot be moved to the quarantine, or the pack table is still loading.
         """
@@ -656,7 +668,12 @@ class Store:
                 return verdict
             try:
                 wrong = verify_replica(
-                    self._disk, self._layout.chunk_path(name), name[1], sync=False, health=self.health
+                    self._disk,
+                    self._layout.chunk_path(name),
+                    name[1],
+                    sync=False,
+                    health=self.health,
+                    use_cache=use_cache,
                 )
             except FileNotFoundError:
                 return "bad" if name in self._quarantined else "missing"

@@ -1,4 +1,4 @@
-"""The verification of replicas on request and after reads: throttled, bounded, once a day, and from the disk."""
+"""The verification of replicas on request and after reads: throttled, bounded, and from the disk once a day."""
 
 import errno
 from collections.abc import AsyncIterator, Iterator
@@ -17,9 +17,9 @@ from chunkd.budget import DiskBudget
 from chunkd.protocol.messages import VerifierStatus
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.verifier import REVERIFY_AFTER_S, TURN_S, Verifier
+from chunkd.verifier import REVERIFY_AFTER_S, SPOT_CHECKS_WAITING_MAX, TURN_S, Verifier
 from cluster.errors import Unavailable
-from cluster.limits import Limits
+from cluster.limits import MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put
 from tests.chunkd.daemon import make_config, open_disk
 from tests.chunkd.sparse_disk import SparseDisk
@@ -88,6 +88,7 @@ async def running(store: Store, folder: Path, **limits: int) -> AsyncIterator[Ve
     verifier = Verifier(store, folder, make_config(folder, limits=Limits(**limits)), NoThreads())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(verifier._verify_after_reads_forever)
+        nursery.start_soon(verifier._spot_check_forever)
         yield verifier
         nursery.cancel_scope.cancel()
 
@@ -96,42 +97,83 @@ def chunks(store: Store, count: int) -> list[ChunkName]:
     return [put(store, random_bytes(5000)) for _ in range(count)]
 
 
-async def test_reads_verify_a_replica_once_a_day(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
-    names = chunks(store, 3)
+async def test_reads_evict_a_replica_from_the_cache_once_a_day_and_never_while_it_is_young(
+    store: Store, disk: CachingDisk, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    names = chunks(store, 1)
+    disk.cached = True
     async with running(store, tmp_path) as verifier:
-        verifier.queue_recently_read_chunks(names * 2)
-        await trio.sleep(REVERIFY_AFTER_S - 10)
-        corrupt(file_of(tmp_path, names[0]), "flip")
-        verifier.queue_recently_read_chunks(names)
+        reads_from_disk = []
+        for old, young, wait_s in (([], names, 20), (names * 2, [], REVERIFY_AFTER_S - 10), *[(names, [], 20)] * 2):
+            verifier.queue_recently_read_chunks(old, young)
+            await trio.sleep(wait_s)
+            reads_from_disk.append(disk.from_disk)
+        assert reads_from_disk == [0, 1, 1, 2]
+        assert verifier.status() == VerifierStatus(verified=4, after_read=4)
+
+
+@pytest.mark.parametrize("is_young", [False, True])
+async def test_a_read_finds_damage_that_happened_after_the_previous_read(
+    store: Store, tmp_path: Path, autojump_clock: MockClock, is_young: bool
+) -> None:
+    names = chunks(store, 3)
+    read = ([], names) if is_young else (names, [])
+    async with running(store, tmp_path) as verifier:
+        verifier.queue_recently_read_chunks(*read)
         await trio.sleep(20)
-        assert verifier.status() == VerifierStatus(verified=3, after_read=3)
-        verifier.queue_recently_read_chunks(names)
+        corrupt(file_of(tmp_path, names[0]), "flip")
+        verifier.queue_recently_read_chunks(*read)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=6, corrupt=1, after_read=6)
         assert store.quarantined_chunks() == names[:1]
 
 
-async def test_reads_beyond_the_daily_limit_are_skipped(
-    store: Store, tmp_path: Path, autojump_clock: MockClock
+async def test_reads_beyond_the_daily_limit_get_only_a_spot_check(
+    store: Store, disk: CachingDisk, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
     names = chunks(store, 5)
+    disk.cached = True
     async with running(store, tmp_path, verified_after_read_max=2) as verifier:
         verifier.queue_recently_read_chunks(names)
-        assert verifier.status() == VerifierStatus(waiting=2, skipped=3)
         await trio.sleep(20)
-        verifier.queue_recently_read_chunks(names[4:])
-        assert verifier.status() == VerifierStatus(verified=2, after_read=2, skipped=4)
+        assert (verifier.status(), disk.from_disk) == (VerifierStatus(verified=5, after_read=5, skipped=3), 2)
         await trio.sleep(REVERIFY_AFTER_S)
         verifier.queue_recently_read_chunks(names[4:])
-        assert verifier.status().waiting == 1
+        await trio.sleep(20)
+        assert disk.from_disk == 3
 
 
-async def test_a_replica_is_missing_unless_it_was_deleted(
-    store: Store, tmp_path: Path, autojump_clock: MockClock
+async def test_a_daily_limit_of_zero_also_disables_spot_checks(store: Store, tmp_path: Path) -> None:
+    names = chunks(store, 2)
+    async with running(store, tmp_path, verified_after_read_max=0) as verifier:
+        verifier.queue_recently_read_chunks(names[:1], names[1:])
+        assert verifier.status().waiting == 0
+
+
+@pytest.mark.parametrize(("size", "checks"), [(5000, 128 + 2 * 100), (8 * MIB, (128 + 2 * 100) // 8)])
+async def test_spot_checks_stay_within_their_budget_under_load_and_begin_with_the_latest_read(
+    store: Store, tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, size: int, checks: int
 ) -> None:
-    missing, deleted = (1, bytes(32)), (1, b"d" * 32)
+    checked: list[ChunkName] = []
     async with running(store, tmp_path) as verifier:
-        verifier.queue_recently_read_chunks([missing, deleted])
+        monkeypatch.setattr(verifier, "_spot_check", lambda name: (checked.append(name) or "good", size, 0.0))
+        for second in range(100):
+            verifier.queue_recently_read_chunks([], [(1, bytes([second, number]) * 16) for number in range(200)])
+            assert verifier.status().waiting == SPOT_CHECKS_WAITING_MAX
+            await trio.sleep(1)
+        assert len(checked) == pytest.approx(checks, abs=1)
+        verifier.queue_recently_read_chunks([], [latest := (1, b"z" * 32)])
+        await trio.sleep(5)
+        assert latest in checked
+
+
+@pytest.mark.parametrize("is_young", [False, True])
+async def test_a_replica_is_missing_unless_it_was_deleted(
+    store: Store, tmp_path: Path, autojump_clock: MockClock, is_young: bool
+) -> None:
+    names = missing, deleted = (1, bytes(32)), (1, b"d" * 32)
+    async with running(store, tmp_path) as verifier:
+        verifier.queue_recently_read_chunks(*(([], names) if is_young else (names, [])))
         verifier.record_deleted_replicas([deleted])
         await trio.sleep(20)
         assert store.missing_chunks() == [missing]

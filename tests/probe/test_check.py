@@ -153,8 +153,6 @@ def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
 
 def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> None:
     roles = ClusterProcesses(folder)
-    timings = msgspec.structs.replace(roles.config.timings, verify_after_read_age_s=0.0)
-    roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     with roles:
         http = Http(roles.access())
         chunk: dict[str, str] = {}

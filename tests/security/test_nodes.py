@@ -172,6 +172,7 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.NOTE_SHORT: lambda name: [[name], False],
     Method.NEXT_SHORT: lambda name: [[name]],
     Method.VERIFY: lambda name: [[name], bytes(16)],
+    Method.INSPECT: lambda name: [[name], bytes(16)],
     Method.NOTE_READ: lambda name: [[name], bytes(16)],
 }
 """The request of each method that takes the names of chunks."""

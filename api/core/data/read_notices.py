@@ -5,8 +5,9 @@ other replicas. Each read adds one entry to a table in this module, and each dae
 `INTERVAL_S`. Notices that do not fit in the table or cannot be sent are dropped, because a later read or the scrub
 finds the same faults.
 
-Reads of a version younger than `timings.verify_after_read_age_s` cause no notices. The daemons verified its bytes when
-they stored them, and many objects are read only once, right after their upload.
+The chunks of a version younger than `timings.verify_after_read_age_s` are marked as young, and the daemons verify them
+within a small budget. Many objects are read only once, right after their upload. Verifying all of them would make each
+disk read everything that it has just written.
 """
 
 import time
@@ -26,6 +27,12 @@ INTERVAL_S = 1.0
 """How long the ids of chunks that were read are collected before they are sent to the daemons, which then verify their
 replicas."""
 
+YOUNG_MAX = 256
+"""The maximum number of young chunks that are reported per `INTERVAL_S`. The daemons' budget would skip any more."""
+
+type _Notices = dict[tuple[int, bytes], tuple[bytes, ...]]
+"""Maps the space and the id of each chunk that was read to the disks that store the chunk."""
+
 
 class VerifyAfterReadNotifier:
     """Collects the chunks that one API process has read, up to `IDS_MAX`, and periodically reports them to the
@@ -34,20 +41,19 @@ class VerifyAfterReadNotifier:
     def __init__(self, nodes: Nodes, timings: Timings) -> None:
         self._nodes = nodes
         self._timings = timings
-        self._holders: dict[tuple[int, bytes], tuple[bytes, ...]] = {}
+        self._old: _Notices = {}
+        self._young: _Notices = {}
         self._has_notices = trio.Event()
 
-    def should_verify_replicas(self, version: Version) -> bool:
-        """Return whether an object version is old enough that reading it makes the chunk daemons verify its replicas.
+    def add(self, version: Version, space: int, chunk_id: bytes, holders: tuple[bytes, ...]) -> None:
+        """Record that a chunk or fragment of an object version is being read.
 
-        Also returns True if the version's timestamp is far ahead of this host's clock.
+        A version whose timestamp is far ahead of this host's clock does not count as young.
         """
-        return abs(time.time() - version.written_ms / 1000) >= self._timings.verify_after_read_age_s
-
-    def add(self, space: int, chunk_id: bytes, holders: tuple[bytes, ...]) -> None:
-        """Record that a chunk is being read."""
-        if len(self._holders) < IDS_MAX:
-            self._holders[space, chunk_id] = holders
+        is_young = abs(time.time() - version.written_ms / 1000) < self._timings.verify_after_read_age_s
+        notices, notices_max = (self._young, YOUNG_MAX) if is_young else (self._old, IDS_MAX)
+        if len(notices) < notices_max:
+            notices[space, chunk_id] = holders
             self._has_notices.set()
 
     async def run(self) -> None:
@@ -55,19 +61,23 @@ class VerifyAfterReadNotifier:
         while True:
             await self._has_notices.wait()
             await trio.sleep(INTERVAL_S)
-            notices, self._holders, self._has_notices = self._holders, {}, trio.Event()
-            ids = defaultdict[tuple[bytes, int], list[bytes]](list)
-            for (space, chunk_id), holders in notices.items():
-                for disk_id in holders:
-                    ids[disk_id, space].append(chunk_id)
+            old, young = _ids_by_disk_and_space(self._old), _ids_by_disk_and_space(self._young)
+            self._old, self._young, self._has_notices = {}, {}, trio.Event()
             responding = {node.disk_id: node for node in self._nodes.responding_daemons()}
             async with trio.open_nursery() as nursery:
-                for (disk_id, space), chunk_ids in ids.items():
-                    if disk_id in responding:
-                        nursery.start_soon(self._send, responding[disk_id], space, chunk_ids)
+                for disk_id, space in old | young:
+                    if node := responding.get(disk_id):
+                        nursery.start_soon(self._send, node, space, old[disk_id, space], young[disk_id, space])
 
-    async def _send(self, node: ChunkClient, space: int, chunk_ids: list[bytes]) -> None:
+    async def _send(self, node: ChunkClient, space: int, old: list[bytes], young: list[bytes]) -> None:
+        deadline = trio.current_time() + self._timings.connect_s
         with suppress(TrilithError):  # includes NoSuchMethod from a daemon of an earlier release
-            await node.report_chunk_reads(
-                chunk_ids, deadline=trio.current_time() + self._timings.connect_s, space=space
-            )
+            await node.report_chunk_reads(old, young=young, deadline=deadline, space=space)
+
+
+def _ids_by_disk_and_space(notices: _Notices) -> defaultdict[tuple[bytes, int], list[bytes]]:
+    ids = defaultdict[tuple[bytes, int], list[bytes]](list)
+    for (space, chunk_id), holders in notices.items():
+        for disk_id in holders:
+            ids[disk_id, space].append(chunk_id)
+    return ids

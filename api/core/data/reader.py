@@ -189,8 +189,7 @@ class Reader:
                 piece = await node.get_small(chunk_id, offset, length, deadline, trace_id, space)
             if piece is not None:
                 latency.add(trio.current_time() - began)
-                if self.read_notifier.should_verify_replicas(pages.version):
-                    self.read_notifier.add(space, chunk_id, page.holders[chunk_id])
+                self.read_notifier.add(pages.version, space, chunk_id, page.holders[chunk_id])
                 piece = pages.decryption.decrypt_piece(start, piece)
                 return DirectDownload(piece, iter(()), start, stop, loan.retain(), download_from)
         except TrilithError as error:
@@ -231,9 +230,7 @@ class Reader:
         if (loan := self._buffers.maybe_acquire_nowait(PIECE_BYTES)) is None:
             return None
         try:
-            more = self._read_cached_fragments(
-                page, stripes, found.bucket.space, loan, self.read_notifier.should_verify_replicas(pages.version)
-            )
+            more = self._read_cached_fragments(page, stripes, found.bucket.space, loan, pages.version)
             piece = next(more, None)
             return DirectDownload(piece, more, page.start, page.stop, loan.retain(), download_from) if piece else None
         finally:
@@ -245,7 +242,7 @@ class Reader:
         return next(filter(None, (node.cached_files for node in self._nodes.candidate_daemons_for_read(holders))), None)
 
     def _read_cached_fragments(
-        self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, should_verify: bool
+        self, page: SegmentPage, stripes: list[ListedStripe], space: int, buffer: Buffer, version: Version
     ) -> Iterator[memoryview]:
         """Yield the content of a page of chunk segments from the data fragments in this host's page cache. `stripes`
         are the stripes of the first segments.
@@ -255,8 +252,8 @@ class Reader:
         for segment, stripe in zip(page.segments, stripes, strict=False):
             if segment.frames is not None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
-            for fragment in stripe.fragments if should_verify else ():
-                self.read_notifier.add(space, fragment.fragment_id, fragment.holders)
+            for fragment in stripe.fragments:
+                self.read_notifier.add(version, space, fragment.fragment_id, fragment.holders)
             shape, offset, end = (
                 StripeLayout(stripe.scheme, stripe.size),
                 segment.offset,
@@ -293,19 +290,14 @@ class Reader:
 
         Stops when a piece is not cached, or the chunks' locations must be looked up again.
         """
-        at, should_verify, is_encrypted = (
-            page.start,
-            self.read_notifier.should_verify_replicas(pages.version),
-            pages.is_encrypted,
-        )
+        at, is_encrypted = page.start, pages.is_encrypted
         for segment in page.segments:
             node = self._best_replica_daemon(page, segment)
             files = None if node is None else node.cached_files
             if files is None or trio.current_time() > page.read_at + self._timings.renew_s:
                 return
             chunk_id, offset, end = segment.chunk_id, segment.offset, segment.offset + segment.length
-            if should_verify:
-                self.read_notifier.add(space, chunk_id, page.holders[chunk_id])
+            self.read_notifier.add(pages.version, space, chunk_id, page.holders[chunk_id])
             while offset < end:
                 piece = files.read(space, chunk_id, offset, end - offset, buffer.view, is_encrypted=is_encrypted)
                 if piece is None:
@@ -359,7 +351,7 @@ class Reader:
 
         Raises Corrupt or Unavailable if a chunk cannot be read.
         """
-        turns, should_verify = cycle(buffers), self.read_notifier.should_verify_replicas(pages.version)
+        turns = cycle(buffers)
         again = partial(locations.refresh_stripe_locations, context)
         sources_of = partial(StripeFragmentReader, context=context, look_up=again, distrust_row=pages.is_encrypted)
         if self._nursery is None:
@@ -376,12 +368,11 @@ class Reader:
 
         async def create_reader(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
             if not isinstance(location, ListedStripe):
-                if should_verify:
-                    self.read_notifier.add(context.space, segment.chunk_id, location)
+                self.read_notifier.add(pages.version, context.space, segment.chunk_id, location)
                 look_up = partial(locations.find_all_disks_with_replica, context, segment)
                 return ReplicaReader(segment, location, await next_buffer(), context, look_up)
-            for fragment in location.fragments if should_verify else ():
-                self.read_notifier.add(context.space, fragment.fragment_id, fragment.holders)
+            for fragment in location.fragments:
+                self.read_notifier.add(pages.version, context.space, fragment.fragment_id, fragment.holders)
             prefetch = ahead.get_prefetch_for_segment(segment)
             return StripeReader(
                 segment,

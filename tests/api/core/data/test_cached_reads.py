@@ -61,7 +61,7 @@ async def stored(root, size=SIZE):
 async def test_no_range_needs_a_daemon_and_no_file_stays_open(tmp_path, asked, monkeypatch):
     async with stored(tmp_path, CHUNK_BYTES + 300_000) as (w, found, data):
         # A verification would open files too.
-        monkeypatch.setattr(w.reader.read_notifier, "should_verify_replicas", lambda _: False)
+        monkeypatch.setattr(w.reader.read_notifier, "add", lambda *_: None)
         opened = watch_descriptors()
         for start, stop in ((0, len(data)), (7, 8), (BLOCK_BYTES - 1, MIB + 1), (CHUNK_BYTES - 5, len(data) - 5)):
             assert await w.fetch(found, start, stop) == data[start:stop]
@@ -166,7 +166,7 @@ def asked_small(asked, monkeypatch):
 
 async def test_a_packed_chunk_needs_its_daemon_only_for_the_first_read(tmp_path, asked_small, monkeypatch):
     async with stored(tmp_path, 200_000) as (w, found, data):
-        monkeypatch.setattr(w.reader.read_notifier, "should_verify_replicas", lambda _: False)
+        monkeypatch.setattr(w.reader.read_notifier, "add", lambda *_: None)
         opened = watch_descriptors()
         for start, stop in ((7, 8), (0, len(data)), (BLOCK_BYTES - 1, BLOCK_BYTES + 1), (len(data) - 5, len(data))):
             assert await w.fetch(found, start, stop) == data[start:stop]

@@ -1,6 +1,7 @@
 """A read has all holders verify their replicas, whichever replica and whichever way its bytes took."""
 
 import time
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -26,7 +27,7 @@ def _short_interval(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.exhaustive
 async def test_all_damaged_files_of_a_disk_are_repaired_after_their_objects_were_read(tmp_path: Path) -> None:
     sizes = [5 * KIB] * 22 + [200 * KIB, 300 * KIB, MIB] * 2  # in a call, in a transfer, as a passed file
-    async with running_operations(tmp_path, verify_after_read_age_s=0) as o:
+    async with running_operations(tmp_path) as o:
         o.disks.nursery.start_soon(o.disks.reader.read_notifier.run)
         contents = {f"k{number}": random_bytes(size) for number, size in enumerate(sizes)}
         for key, data in contents.items():
@@ -53,37 +54,44 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
 ) -> None:
     async with running_operations(tmp_path) as o:
         old, new, _ = o.disks.clients
-        sent: list[int] = []
+        sent: list[tuple[int, int]] = []
 
         async def refuse(*_: object, **__: object) -> None:
             raise Refused("NoSuchMethod", "")
 
-        async def count(ids: list[bytes], **_: object) -> None:
-            sent.append(len(ids))
+        async def count(ids: list[bytes], *, young: list[bytes], **_: object) -> None:
+            sent.append((len(ids), len(young)))
             await trio.lowlevel.checkpoint()
 
         monkeypatch.setattr(old, "report_chunk_reads", refuse)
         monkeypatch.setattr(new, "report_chunk_reads", count)
+        await o.put("k", b"")
+        young = replace((await o.find("k")).version, created_ms=int(time.time() * 1000))
+        versions = young, replace(young, created_ms=0)
         notes = o.disks.reader.read_notifier
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):
-            for number in range(IDS_MAX + 10):
-                notes.add(1, number.to_bytes(32), (old.disk_id, new.disk_id))
+            for version, number in product(versions, range(IDS_MAX + 10)):
+                notes.add(version, 1, number.to_bytes(32), (old.disk_id, new.disk_id))
             await until(lambda calls=calls: len(sent) == calls)
-        assert sent == [IDS_MAX] * 2
+        assert sent == [(IDS_MAX, read_notices.YOUNG_MAX)] * 2
 
 
-@pytest.mark.parametrize("size", [5 * KIB, 300 * KIB])
-async def test_a_version_that_was_just_written_is_not_verified_again(tmp_path, monkeypatch, size):
+async def test_only_the_chunks_of_a_recently_written_version_are_reported_as_young(tmp_path, monkeypatch):
     async with running_operations(tmp_path) as o:
-        noted = []
-        monkeypatch.setattr(
-            o.disks.reader.read_notifier, "add", lambda _space, chunk_id, _holders: noted.append(chunk_id)
-        )
-        await o.put("k", random_bytes(size))
+        reports = []
+
+        async def record(ids: list[bytes], *, young: list[bytes], **_: object) -> None:
+            reports.append((ids, young))
+            await trio.lowlevel.checkpoint()
+
+        monkeypatch.setattr(o.disks.clients[0], "report_chunk_reads", record)
+        o.disks.nursery.start_soon(o.disks.reader.read_notifier.run)
+        await o.put("k", random_bytes(5 * KIB))
+        await settled(o)
         found = await o.find("k")
-        for age_s, is_noted in ((0, False), (400, False), (601, True), (-3600, True)):
-            noted.clear()
+        for age_s, is_young in ((0, True), (400, True), (601, False), (-3600, False)):
             version = replace(found.version, created_ms=int((time.time() - age_s) * 1000))
             await o.content(replace(found, version=version))
-            assert noted == [*found.holders] * is_noted
+            await until(lambda: reports)
+            assert reports.pop() == (([], [*found.holders]) if is_young else ([*found.holders], []))
