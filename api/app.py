@@ -62,7 +62,6 @@ from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.minio.admin.dialect import AdminDialect
 from api.operator.minio.admin.request import AdminComponents
-from api.operator.openapi import openapi_blueprint
 from api.operator.process import ApiProcessState
 from api.operator.quotas import quotas_blueprint
 from api.operator.settings import settings_blueprint
@@ -81,12 +80,10 @@ from api.protocols.origin.chunks import EdgeChunkServer
 from api.protocols.origin.gate import EdgeRequestMiddleware
 from api.protocols.origin.registry import EdgeRegistry
 from api.protocols.origin.tickets import Tickets
+from api.protocols.rest.app import RestDialect
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.dialect import compose_rest
 from api.protocols.rest.errors import error_response
-from api.protocols.rest.inventory import InventoryHandlers
-from api.protocols.rest.jobs import JobHandlers
-from api.protocols.rest.links import LinkHandlers
+from api.protocols.rest.request import RestServices
 from api.protocols.s3.auth.authentication import SignatureAuthentication
 from api.protocols.s3.composition import S3Service, compose_s3
 from api.protocols.s3.formats.regions import Regions
@@ -238,16 +235,23 @@ def _add_object_port(
     accounts, has_acls = Accounts(meta, keyring.root), config.s3.new_buckets == "acls"
     access = BucketAccess(operations.buckets, data.authorizer, accounts, has_acls)
     signed = RestSignatureAuthenticator(SignatureAuthentication(keyring, v2=False), limits.transaction_bytes_max)
-    jobs = JobHandlers(
-        Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability), operations.snapshots, cursors
-    )
     links = SharedLinks(operations, data.authorizer, keyring)
-    routes = {
-        **jobs.routes(),
-        **LinkHandlers(links).routes(),
-        **InventoryHandlers(Inventories(meta, data.authorizer, keyring, config.s3.like_minio)).routes(),
-    }
-    native = compose_rest(config, operations, access, Authenticator(keyring), cursors, signed, routes)
+    jobs = Jobs(meta, access, keyring, ObjectKeys(meta, data.keys), data.reader.readability)
+    inventories = Inventories(meta, data.authorizer, keyring, config.s3.like_minio)
+    rest = RestDialect(
+        RestServices(
+            config,
+            operations,
+            access,
+            data.authorizer,
+            Authenticator(keyring),
+            signed,
+            cursors,
+            jobs,
+            links,
+            inventories,
+        )
+    )
     s3 = compose_s3(config, name, operations, keyring, access, BucketNotifications(meta, sealer))
     iam = compose_iam(
         meta,
@@ -269,7 +273,7 @@ def _add_object_port(
         data.buffers,
     )
     visits = ShareLinkHandler(links, s3.dialect, config.s3.domains)
-    router = Router(native, s3.dialect, iam, admin, website, visits, config.s3.domains)
+    router = Router(rest, s3.dialect, iam, admin, website, visits, config.s3.domains)
     browsers = BrowserMiddleware(router, config.s3, process.ports, operations.buckets)
     edges = EdgeRegistry(meta, deadline_s)
     edge_calls = EdgeReportAndEvictionHandlers(edges, config.cluster_id, data.nodes.space)
@@ -368,7 +372,6 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
         maintenance_blueprint(config, meta, nodes, status.read),
         logs_blueprint(status.collect_status_inputs),
         metrics_blueprint(metrics),
-        openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         trace_blueprint(nodes, config),
@@ -383,10 +386,10 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
     authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
     subjects = ROUTE_PREFIXES | {b"events": (), b"traffic": (), b"settings": ()}
     behind_gate = cache(partial(operator_app, authenticator, administrators, blueprints + more, subjects))
-    zips = ZipDownloads(router.native.handle, config.limits, _metadata_deadline_s(config))
+    zips = ZipDownloads(router.rest.handle, config.limits, _metadata_deadline_s(config))
     gate = ApiGateway(
-        router.native.handle,
-        lambda request: behind_gate().respond(request),
+        router.rest.handle,
+        lambda request: behind_gate().handle(request),
         router.s3.handle,
         router.iam.handle,
         zips,
@@ -410,7 +413,7 @@ def _add_operator_port(parts: ObjectPortComponents, config: Config, name: str, m
 
     app = operator_app(authenticator, administrators, blueprints, ROUTE_PREFIXES, is_exempt)
     request_slots = RequestSlots(config.limits, rates=parts.rates)
-    port = parts.new_port(_with_server_wide_options(app.respond), operator_port_error_response, places=request_slots)
+    port = parts.new_port(_with_server_wide_options(app.handle), operator_port_error_response, places=request_slots)
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return ApiComponents(

@@ -24,7 +24,7 @@ from hypercorn.typing import HTTPScope
 from api.core.operations.permissions.links import LINK_PARAMETER
 from api.operator.minio.admin.dialect import AdminDialect
 from api.protocols.iam.dialect import is_iam_or_sts_request
-from api.protocols.rest.routes import TRANSACTIONS
+from api.protocols.rest.transactions_schema import PATH as TRANSACTIONS_PATH
 from api.protocols.s3.auth.signature import is_signed
 from api.protocols.s3.formats.multipart_form import is_multipart_form
 from api.protocols.s3.protocol.address import bucket_of_host
@@ -33,6 +33,7 @@ from api.runtime.http.messages import Request, Response
 from cluster.errors import TrilithError
 
 _REST_AUTH_SCHEMES = frozenset({"basic", "bearer", "trilith"})
+_TRANSACTIONS = TRANSACTIONS_PATH.encode()
 _LINK = f"{LINK_PARAMETER}=".encode()
 
 _REST_PATH_PREFIXES = frozenset({b"objects", b"buckets"})
@@ -61,7 +62,7 @@ class Router:
 
     def __init__(
         self,
-        native: Dialect,
+        rest: Dialect,
         s3: Dialect,
         iam: Dialect,
         admin: AdminDialect,
@@ -69,7 +70,7 @@ class Router:
         visits: Dialect,
         domains: tuple[str, ...],
     ) -> None:
-        self.native = native
+        self.rest = rest
         self.s3 = s3
         self.iam = iam
         self.admin = admin
@@ -119,8 +120,8 @@ class Router:
             return self._visits
         if is_iam_or_sts_request(method, path, query, headers) and not self._is_bucket_host(headers):
             return self.iam
-        if path == TRANSACTIONS and not self._is_bucket_host(headers):
-            return self.native
+        if path == _TRANSACTIONS and not self._is_bucket_host(headers):
+            return self.rest
         if path[:7] == b"/minio/" and self.admin.is_admin_request(
             path, headers, names_bucket=self._is_bucket_host(headers)
         ):
@@ -128,19 +129,19 @@ class Router:
         if signed or self._is_bucket_host(headers):
             return self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
-        return self.native if scheme in _REST_AUTH_SCHEMES or _needs_auth_challenge(method, path, headers) else self.s3
+        return self.rest if scheme in _REST_AUTH_SCHEMES or _needs_auth_challenge(method, path, headers) else self.s3
 
 
 def _needs_auth_challenge(method: str, path: bytes, headers: Mapping[str, str]) -> bool:
     """Return whether the REST API should answer this request with a 401 challenge if it has no credentials."""
-    first, _, rest = path[1:].partition(b"/")
+    first, _, remainder = path[1:].partition(b"/")
     if first not in _REST_PATH_PREFIXES:
         return False
     match method:
         case "DELETE" | "GET" | "PUT":
             return True
         case "HEAD":  # HEAD /objects is S3's HeadBucket of a bucket with that name
-            return rest != b""
+            return remainder != b""
         case "POST":
             return not is_multipart_form(headers.get("content-type", ""))
         case _:

@@ -33,7 +33,7 @@ from api.core.access.policies.statements import Kind
 from api.core.access.principal import ANONYMOUS, Context, Principal
 from api.core.operations.commits import read
 from api.core.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
-from api.operator.adapter import request
+from api.operator.request import request
 from api.operator.schema import Explanation, PolicyChecked
 from api.protocols.rest.bodies import read_small_body
 from api.protocols.rest.headers import reject_unknown_parameters

@@ -11,10 +11,14 @@ from werkzeug.exceptions import MethodNotAllowed, NotFound
 
 from api.core.access.administrators import AdminAuthorizer
 from api.core.access.bearer import Authenticator
-from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart_response
+from api.operator.request import OperatorRequest, request
 from api.protocols.rest.errors import error_response, no_route_error
-from api.runtime.http.messages import Request
-from api.runtime.openapi.operations import ANY_KEY, openapi_operation_of
+from api.protocols.rest.schema import ErrorBody
+from api.runtime.http.messages import Request, Response
+from api.runtime.http.quart_adapter import AdaptedQuart, AdaptedResponse, to_quart_response
+from api.runtime.http.signatures import ENCRYPTED
+from api.runtime.openapi.blueprint import openapi_blueprint, requested_operation
+from api.runtime.openapi.operations import ANY_KEY
 from cluster.errors import TrilithError
 
 type RoutePrefixes = dict[bytes, tuple[bytes, ...]]
@@ -46,17 +50,32 @@ suggests for an unknown path that starts with the segment.
 """
 
 
+_DESCRIPTION = "The API for administering a Trilith cluster. It is served on the operator port, by default 9001."
+
+
+class OperatorApp(AdaptedQuart):
+    """The Quart application of the operator API."""
+
+    async def handle(self, message: Request) -> Response:
+        """Handle a request. If its body was encrypted, encrypt the body of a successful response too."""
+        response = await self.respond(received := OperatorRequest(message))
+        if received.key is None or not response.body or response.status >= 300:
+            return response
+        return Response(response.status, (*response.headers, (ENCRYPTED, "true")), received.key.encrypt(response.body))
+
+
 def operator_app(
     authenticator: Authenticator,
     administrators: AdminAuthorizer,
     blueprints: Iterable[Blueprint],
     route_prefixes: RoutePrefixes,
     is_exempt: Callable[[Request], Awaitable[bool]] | None = None,
-) -> AdaptedQuart:
+) -> OperatorApp:
     """Build the operator API application. `is_exempt` selects the requests that do not authenticate with an access
     key."""
-    app = AdaptedQuart()
-    for blueprint in blueprints:
+    app = OperatorApp()
+    openapi = openapi_blueprint("Trilith operator API", _DESCRIPTION, ErrorBody, _describe_permission)
+    for blueprint in (*blueprints, openapi):
         app.register_blueprint(blueprint)
 
     @app.before_request
@@ -66,7 +85,7 @@ def operator_app(
             return
         request.principal, request.message, request.key = await authenticator.authenticate_request(message)
         request.principal.add_to_log_fields(message.notes)
-        operation = openapi_operation_of(app.view_functions.get(request.endpoint or ""))
+        operation = requested_operation()
         action = "" if operation is None else operation.action
         if action != ANY_KEY or request.principal.kind == "anonymous":
             await administrators.require(action, request.call(), request.context())
@@ -77,15 +96,18 @@ def operator_app(
     @app.errorhandler(NotFound)
     @app.errorhandler(MethodNotAllowed)
     @app.errorhandler(TrilithError)
-    async def respond_with_error(error: Exception) -> OperatorResponse:
+    async def respond_with_error(error: Exception) -> AdaptedResponse:
         message = request.message
         if not isinstance(error, TrilithError):
-            methods = error.valid_methods if isinstance(error, MethodNotAllowed) else None
             prefixes = route_prefixes.get(_first_path_segment(message), [b"/" + subject for subject in route_prefixes])
-            error = no_route_error(message, methods or (), prefixes)
+            error = no_route_error(message, getattr(error, "valid_methods", ()), prefixes)
         return to_quart_response(error_response(error, message.request_id))
 
     return app
+
+
+def _describe_permission(action: str) -> str:
+    return f"Needs the root key, or a policy that allows `{action}`." if action else "Needs the root key."
 
 
 def _first_path_segment(message: Request) -> bytes:

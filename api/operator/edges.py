@@ -6,7 +6,7 @@ import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.operations.commits import commit
-from api.operator.adapter import NO_STORE
+from api.operator.request import NO_STORE
 from api.operator.schema import StatusFacts
 from api.operator.users import begin_request, read_body
 from api.protocols.origin.addresses import (

@@ -32,11 +32,11 @@ from quart.wrappers.base import ClientDisconnectedError
 from quart_trio import QuartTrio
 
 from api.core.data.nodes import Nodes
-from api.operator.adapter import LazyMap
 from api.operator.process import ApiProcessState
 from api.protocols.rest.errors import error_response
 from api.runtime.http import messages
 from api.runtime.http.ports import PORTS_PATH, PortName, PortsDocument
+from api.runtime.http.quart_adapter import LazyMap
 from api.runtime.server.exchanges import Exchange, asgi_send
 from api.runtime.server.port import ObjectPort
 from api.runtime.server.public_port import public_port_error

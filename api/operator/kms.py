@@ -7,10 +7,11 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.core.kms.administration import KeyAdministration
 from api.core.kms.names import CLUSTER_KEY_BACKUP_ADVICE
 from api.core.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody
-from api.operator.adapter import NO_STORE, request, to_quart_response
+from api.operator.request import NO_STORE, request
 from api.operator.users import begin_request, read_body
 from api.protocols.rest.errors import error_response
 from api.runtime.http.messages import parse_query
+from api.runtime.http.quart_adapter import to_quart_response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import Limits

@@ -3,7 +3,7 @@
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.operations.quotas import Quotas
-from api.operator.adapter import NO_STORE
+from api.operator.request import NO_STORE
 from api.operator.users import begin_request, read_body
 from api.protocols.rest.descriptions import quota_entry, rate_limits
 from api.protocols.rest.quotas import build_quota_command, build_rate_limits_command

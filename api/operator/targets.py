@@ -18,7 +18,7 @@ from api.core.events.notifications.schema import (
 )
 from api.core.events.notifications.targets import Targets
 from api.core.events.targets import queue_arn
-from api.operator.adapter import NO_STORE, request
+from api.operator.request import NO_STORE, request
 from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused

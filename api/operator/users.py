@@ -30,7 +30,7 @@ from api.core.access.permissions import POLICY_NAME, Grant, Permissions, merge_g
 from api.core.operations.commits import read
 from api.core.operations.quotas import all_quotas
 from api.core.operations.users import NewAccessKeyParameters, NewUser, Users
-from api.operator.adapter import NO_STORE, request
+from api.operator.request import NO_STORE, request
 from api.operator.schema import (
     DetailedUserEntry,
     KeyAdded,

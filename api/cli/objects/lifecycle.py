@@ -42,7 +42,7 @@ from api.core.operations.lifecycle.configuration import (
     Transition,
 )
 from api.core.operations.lifecycle.json_form import parse_json
-from api.protocols.rest.lifecycle import BucketLifecycle, Planned, PlanPage
+from api.protocols.rest.lifecycle_schema import BucketLifecycle, Planned, PlanPage
 from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration
 from api.protocols.s3.protocol import xml
 from api.runtime.http.timestamps import parse_iso_ms

@@ -27,7 +27,7 @@ from api.core.operations.replication.configuration import (
     make_feature_switch,
 )
 from api.core.operations.replication.states import LinkState, VerificationState
-from api.protocols.rest.replication import (
+from api.protocols.rest.replication_schema import (
     WARNING_HEADER,
     BucketReplication,
     Failure,

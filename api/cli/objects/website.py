@@ -17,7 +17,7 @@ from api.client.names import Name
 from api.client.paths import bucket_path
 from api.client.progress import escape_for_terminal
 from api.core.operations.settings.website import Website, validate_website
-from api.protocols.rest.websites import WebsiteReport
+from api.protocols.rest.websites_schema import WebsiteReport
 from cluster.errors import Refused, suppress_refused
 
 _INDEX, _ERROR = "index.html", "404.html"

@@ -24,7 +24,7 @@ from api.edge.server.metrics import Metrics, report_counters_to_origin
 from api.edge.upstream.hosts import STALL_TIMEOUT_S, Upstream
 from api.operator.health import CHECKS, PATHS
 from api.protocols.origin.token import EdgeToken
-from api.protocols.rest import errors as native
+from api.protocols.rest import errors as rest_errors
 from api.protocols.s3.protocol import errors as s3
 from api.runtime.admission.request_slots import RequestSlots
 from api.runtime.http.counters import RequestCounters
@@ -160,7 +160,7 @@ def _error_response(name: str, error: TrilithError, request_id: str, scope: HTTP
     used."""
     scheme = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")[0].lower()
     if scheme in (b"basic", b"bearer", b"trilith"):
-        return native.error_response(error, request_id)
+        return rest_errors.error_response(error, request_id)
     path, is_head = scope["raw_path"].decode("latin-1"), scope["method"] == "HEAD"
     response = s3.error_response(error, request_id, name, path, head=is_head)
     return response.with_headers((("x-amz-request-id", request_id),))

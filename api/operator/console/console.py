@@ -17,7 +17,6 @@ from hypercorn.typing import HTTPScope
 from quart import Blueprint, ResponseReturnValue, g
 from werkzeug import datastructures
 
-from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart_response
 from api.operator.console.files import file_response
 from api.operator.console.gateway import ApiGateway
 from api.operator.console.issuers import IssuerSignIn
@@ -25,8 +24,10 @@ from api.operator.console.links import PresignedLinks
 from api.operator.console.passwords import PasswordSignIn
 from api.operator.console.relay import RELAY_PATH, relay_object
 from api.operator.console.sessions import Sessions
+from api.operator.request import request
 from api.protocols.rest.errors import error_response
 from api.runtime.http.messages import Headers, Response
+from api.runtime.http.quart_adapter import ANY_METHOD, AdaptedResponse, to_quart_response
 from cluster.errors import Refused, TrilithError
 
 
@@ -74,7 +75,7 @@ def console_blueprint(
         return to_quart_response(file_response(request.message, request.path.removeprefix("/console/")))
 
     @blueprint.after_request
-    async def protect(response: OperatorResponse) -> OperatorResponse:
+    async def protect(response: AdaptedResponse) -> AdaptedResponse:
         object_origins = " ".join(links.object_port_origins(request.message))
         response.headers = datastructures.Headers(_with_security_headers(response.headers, object_origins))
         return response

@@ -12,6 +12,7 @@
 Each API authenticates and authorizes the request as if the browser had sent the credentials itself.
 """
 
+import re
 import time
 from collections.abc import Mapping
 from copy import replace
@@ -29,7 +30,6 @@ from api.operator.console.zips.downloads import ZipDownloads
 from api.protocols.iam.dialect import BODY_BYTES_MAX
 from api.protocols.iam.protocol.responses import VERSIONS
 from api.protocols.rest.bodies import json_response, read_small_body
-from api.protocols.rest.routes import match_path
 from api.protocols.rest.schema import ErrorBody
 from api.protocols.s3.protocol import xml
 from api.runtime.http.messages import Handler, Request, Response, parse_query
@@ -40,6 +40,8 @@ from cluster.text import decode_json
 _S3_BODY_BYTES_MAX = 4 * MIB
 """The size limit of a JSON body for the S3 API. It fits a request that deletes 1,000 keys of 1,024 bytes, some with
 JSON escapes."""
+
+_OBJECT_PATH = re.compile(rb"(/buckets/[^/]*)?/objects/")
 
 _DROPPED_HEADERS = frozenset({"authorization", "cache-control", "cookie", "origin", "referer", SESSION_HEADER})
 """The request headers that are not forwarded. `cache-control` is listed because browsers add it to conditional
@@ -72,8 +74,7 @@ class ApiGateway:
 
         Raises Refused (InvalidArgument) for a request that reads the content of an object.
         """
-        route = match_path(path)
-        is_content = request.method == "GET" and route is not None and route.target == "object"
+        is_content = request.method == "GET" and _OBJECT_PATH.match(path)
         if is_content and "metadata" not in parse_query(request.query):
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
         return await self.rest_api(_with_session_key(request, path, key))

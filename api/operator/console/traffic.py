@@ -17,7 +17,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.core.data.layout import capacity_of_responding_disks
 from api.core.data.nodes import Nodes
-from api.operator.adapter import request
+from api.operator.request import request
 from api.runtime.http.counters import DURATIONS_S, UNKNOWN_OPERATION, RequestCounters
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused

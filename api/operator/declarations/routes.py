@@ -10,7 +10,7 @@ import trio
 from quart import Blueprint, jsonify
 from quart.typing import ResponseReturnValue
 
-from api.operator.adapter import NO_STORE, request
+from api.operator.request import NO_STORE, request
 from api.operator.users import begin_request
 from api.protocols.rest.bodies import read_json
 from api.runtime.openapi.operations import described

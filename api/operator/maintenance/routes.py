@@ -10,7 +10,6 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.access.call import Call
 from api.core.data.nodes import Nodes
-from api.operator.adapter import NO_STORE
 from api.operator.admin.action import Admin
 from api.operator.admin.backup_schedules import list_schedules
 from api.operator.admin.disks.listing import list_disks
@@ -35,6 +34,7 @@ from api.operator.admin.schema import (
 )
 from api.operator.maintenance.backups import latest_restore, list_backup_run, run_restore
 from api.operator.maintenance.slow_work import SlowRequestRunner
+from api.operator.request import NO_STORE
 from api.operator.schema import HostList, LateFailure, StatusFacts
 from api.operator.users import begin_request, read_body
 from api.runtime.openapi.operations import described

@@ -12,10 +12,11 @@ from functools import partial
 import msgspec
 import trio
 
-from api.operator.adapter import NO_STORE, OperatorResponse, to_quart_response
+from api.operator.request import NO_STORE
 from api.operator.schema import LateError, LateFailure
 from api.protocols.rest.errors import error_code, status_of
 from api.runtime.http.messages import Response
+from api.runtime.http.quart_adapter import AdaptedResponse, to_quart_response
 from cluster.errors import TrilithError, Unavailable
 from cluster.tasks import leaf_exceptions
 
@@ -33,7 +34,7 @@ class SlowRequestRunner:
     def __init__(self) -> None:
         self._running = 0
 
-    def respond(self, work: Work) -> OperatorResponse:
+    def respond(self, work: Work) -> AdaptedResponse:
         """Return a response that runs the long-running `work` while the response body is streamed. `work` cannot use
         Quart's `request`."""
         headers = (("content-type", "application/json"), ("x-accel-buffering", "no"), *NO_STORE.items())

@@ -16,10 +16,10 @@ import trio
 from quart import Blueprint, ResponseReturnValue
 
 from api.core.access.bearer import parse_credentials
-from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import SiblingMetrics
 from api.operator.metrics.token import PREFIX, derive_metrics_tokens
+from api.operator.request import NO_STORE, request
 from api.operator.status.handler import StatusReader
 from api.operator.status.report import MetricTable
 from api.runtime.http.messages import Request

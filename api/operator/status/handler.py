@@ -20,9 +20,9 @@ from api.core.data.nodes import Nodes
 from api.core.data.space import METADATA_SHARE
 from api.core.data.worker_reports import read_workers
 from api.core.kms.problems import KeyHealthChecker
-from api.operator.adapter import NO_STORE
 from api.operator.growth import GrowthTracker
 from api.operator.process import ApiProcessState
+from api.operator.request import NO_STORE
 from api.operator.schema import BacklogFacts, Finding, Severity, StatusFacts, UnderReplicatedFacts
 from api.operator.status import (
     backups,

@@ -7,7 +7,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.operator.adapter import NO_STORE, request
+from api.operator.request import NO_STORE, request
 from api.operator.schema import HostFacts
 from api.operator.status.report import StatusInputs
 from api.runtime.http.timestamps import iso_time, parse_iso_ms

@@ -3,7 +3,7 @@
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.core.data.nodes import Nodes
-from api.operator.adapter import NO_STORE, request
+from api.operator.request import NO_STORE, request
 from api.operator.trace.pages import PARAMETERS, read_trace_page
 from api.operator.trace.schema import TracePage
 from api.runtime.openapi.operations import described

@@ -1,56 +1,52 @@
-"""REST handlers for the default encryption of a bucket. To encrypt a single object or upload, clients send the headers
+"""REST routes for the default encryption of a bucket. To encrypt a single object or upload, clients send the headers
 in `api.core.encryption.headers`."""
 
-from dataclasses import dataclass
+from quart import Blueprint
 
-from api.core.operations.buckets import Buckets
-from api.core.operations.rewrites import Rewrites
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import RestRequest
+from api.protocols.rest.request import request, services
 from api.protocols.rest.schema import DefaultEncryption
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from metaraft.protocol.encryption import BucketEncryption
 
+blueprint = Blueprint("encryption", __name__)
 
-@dataclass(frozen=True, slots=True)
-class EncryptionHandlers:
-    """REST handlers for the default encryption of a bucket's new objects."""
 
-    buckets: Buckets
-    rewrites: Rewrites
+@blueprint.get("/buckets/<name:bucket>/encryption")
+@described(action="s3:GetEncryptionConfiguration", returns=DefaultEncryption)
+async def get_encryption() -> Response:
+    """Get the bucket's default encryption. `mode` is null if the bucket has none."""
+    found = await services.operations.buckets.find(request.bucket, request.call)
+    return json_response(200, default_encryption(found.bucket.encryption))
 
-    @described("get_encryption", returns=DefaultEncryption)
-    async def get(self, request: RestRequest) -> Response:
-        """Get the bucket's default encryption. `mode` is null if the bucket has none."""
-        found = await self.buckets.find(request.bucket, request.call)
-        return json_response(200, default_encryption(found.bucket.encryption))
 
-    @described("put_encryption", body=DefaultEncryption, returns=DefaultEncryption)
-    async def put(self, request: RestRequest) -> Response:
-        """Replace the default encryption."""
-        what = "a default encryption, whose mode must be SSE-S3, SSE-KMS or null"
-        body = await request.json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
-        if body.key and body.mode != "SSE-KMS":
-            raise Refused("InvalidArgument", "a key can be specified only with the encryption mode SSE-KMS")
-        await self.buckets.require_named_key(body.key or "", request.call)
-        blocks = body.block_customer_keys or None
-        match body.mode:
-            case None:
-                encryption = BucketEncryption(blocks_customer_keys=True) if blocks else None
-            case mode:
-                encryption = BucketEncryption(
-                    "s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks
-                )
-        await self.rewrites.set_encryption(request.bucket, encryption, request.call)
-        return json_response(200, default_encryption(encryption))
+@blueprint.put("/buckets/<name:bucket>/encryption")
+@described(action="s3:PutEncryptionConfiguration", body=DefaultEncryption, returns=DefaultEncryption)
+async def put_encryption() -> Response:
+    """Replace the default encryption."""
+    what = "a default encryption, whose mode must be SSE-S3, SSE-KMS or null"
+    body = await request.read_json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
+    if body.key and body.mode != "SSE-KMS":
+        raise Refused("InvalidArgument", "a key can be specified only with the encryption mode SSE-KMS")
+    await services.operations.buckets.require_named_key(body.key or "", request.call)
+    blocks = body.block_customer_keys or None
+    match body.mode:
+        case None:
+            encryption = BucketEncryption(blocks_customer_keys=True) if blocks else None
+        case mode:
+            encryption = BucketEncryption("s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks)
+    await services.operations.rewrites.set_encryption(request.bucket, encryption, request.call)
+    return json_response(200, default_encryption(encryption))
 
-    @described("delete_encryption")
-    async def delete(self, request: RestRequest) -> Response:
-        """Remove the default encryption, so that new objects are stored unencrypted. Returns 204."""
-        await self.buckets.set_encryption(request.bucket, None, request.call)
-        return Response(204)
+
+@blueprint.delete("/buckets/<name:bucket>/encryption")
+@described(action="s3:PutEncryptionConfiguration")
+async def delete_encryption() -> Response:
+    """Remove the default encryption, so that new objects are stored unencrypted. Returns 204."""
+    await services.operations.buckets.set_encryption(request.bucket, None, request.call)
+    return Response(204)
 
 
 def default_encryption(encryption: BucketEncryption | None) -> DefaultEncryption:

@@ -1,12 +1,10 @@
-"""REST handlers for the jobs of a bucket: restores, clones and renames."""
+"""REST routes for the jobs of a bucket: restores, clones and renames."""
 
 import msgspec
+from quart import Blueprint
 
-from api.core.operations.bucket_snapshots import Snapshots
 from api.core.operations.jobs.actors import CallWithContext
-from api.core.operations.jobs.jobs import Jobs
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.jobs_schema import (
     CloneOrder,
     JobEntry,
@@ -18,7 +16,7 @@ from api.protocols.rest.jobs_schema import (
     RestoreOrder,
     job_entry,
 )
-from api.protocols.rest.request import RestRequest, RouteTable
+from api.protocols.rest.request import request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
@@ -27,112 +25,111 @@ from metaraft.protocol.jobs import Counts, JobScope, QuotaReservations
 _decode_reserved = msgspec.json.Decoder(QuotaReservations).decode
 
 
-class JobHandlers:
-    """REST handlers that start, plan, list and cancel the jobs of a bucket."""
-
-    def __init__(self, jobs: Jobs, snapshots: Snapshots, cursors: Cursors) -> None:
-        self._jobs = jobs
-        self._snapshots = snapshots
-        self._cursors = cursors
-
-    def routes(self) -> RouteTable:
-        """Return the routes of these handlers. The handlers do the authorization, because it depends on the job's
-        prefix."""
-        action = "s3:ListBucket"
-        return {
-            "jobs": {"GET": (action, self.list, ()), "POST": (action, self.start, ())},
-            "jobs_plan": {"POST": (action, self.plan, ("cursor",))},
-            "job": {"GET": (action, self.get, ()), "DELETE": (action, self.cancel, ())},
-        }
-
-    @described("start_job", body=JobOrder, returns=JobEntry, status=(200, 202))
-    async def start(self, request: RestRequest) -> Response:
-        """Start a restore, a clone or a rename. Returns 202, or 200 for a rename of few keys, which completes
-        immediately and atomically.
-
-        Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
-        `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
-        """
-        job = await self._jobs.start(await self._parse_and_authorize_job(request), _call_with_policy_context(request))
-        return json_response(202 if job.state == "running" else 200, job_entry(job))
-
-    @described("plan_job", body=JobOrder, returns=PlanPage)
-    async def plan(self, request: RestRequest) -> Response:
-        """Get one page of the changes that a job would make, without changing anything."""
-        scope, cursor = await self._parse_and_authorize_job(request), request.query.get("cursor")
-        listing = ("plan", scope.kind, scope.bucket, scope.prefix)
-        after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
-        batch = await self._jobs.plan(
-            scope, after, _decode_reserved(reserved or "{}"), _call_with_policy_context(request)
-        )
-        counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
-        counts.weaker = batch.weaker
-        steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
-        steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
-        for pair in batch.allowed:
-            counts.count_change(pair.source, pair.target)
-            if pair.source is None:
-                steps.append(PlannedStep(pair.key, "delete", pair.size))
-            else:
-                steps.append(PlannedStep(pair.key, "create" if pair.target is None else "replace", pair.size))
-        forecast = f"\0{msgspec.json.encode(batch.reserved).decode()}" if batch.reserved else ""
-        next_cursor = None if batch.until is None else self._cursors.seal(listing, batch.until + forecast)
-        return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
-
-    async def _parse_and_authorize_job(self, request: RestRequest) -> JobScope:
-        """Parse the job in the request body, check that the caller may read its source, and return its scope."""
-        what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
-        order: JobOrder
-        order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
-        reads_snapshots = not isinstance(order, RenameOrder)
-        await self._jobs.authorize_source_listing(
-            bucket, order.prefix, _call_with_policy_context(request), reads_snapshots=reads_snapshots
-        )
-        match order:
-            case RestoreOrder(to, prefix, keep_new):
-                point = await self._snapshots.resolve_point_in_time(bucket, to, request.call)
-                return JobScope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
-            case CloneOrder(into, at, prefix):
-                origin = None if at is None else await self._snapshots.resolve_point_in_time(bucket, at, request.call)
-                return JobScope("clone", bucket, origin, prefix, into, prefix)
-            case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
-                return JobScope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
-
-    @described("list_jobs", returns=JobList)
-    async def list(self, request: RestRequest) -> Response:
-        """List the running and recently finished jobs that the caller has started, or whose source the caller may
-        list."""
-        jobs = await self._jobs.list(request.bucket, _call_with_policy_context(request))
-        return json_response(200, JobList([*map(job_entry, jobs)]))
-
-    @described("get_job", returns=JobEntry)
-    async def get(self, request: RestRequest) -> Response:
-        """Get the state of one job. It must be a job that the caller may list."""
-        return json_response(
-            200,
-            job_entry(
-                await self._jobs.find(request.bucket, _parse_job_id(request), _call_with_policy_context(request))
-            ),
-        )
-
-    @described("cancel_job", returns=JobEntry)
-    async def cancel(self, request: RestRequest) -> Response:
-        """Cancel a job. The changes that it has already made are kept. Cancelling another caller's job needs
-        `trilith:ManageSnapshots`."""
-        return json_response(
-            200,
-            job_entry(
-                await self._jobs.cancel(request.bucket, _parse_job_id(request), _call_with_policy_context(request))
-            ),
-        )
+blueprint = Blueprint("jobs", __name__)
 
 
-def _call_with_policy_context(request: RestRequest) -> CallWithContext:
+@blueprint.post("/buckets/<name:bucket>/jobs")
+@described(action="s3:ListBucket", body=JobOrder, returns=JobEntry, status=(200, 202), authorized_by_view=True)
+async def start_job() -> Response:
+    """Start a restore, a clone or a rename. Returns 202, or 200 for a rename of few keys, which completes
+    immediately and atomically.
+
+    Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
+    `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
+    """
+    job = await services.jobs.start(await _parse_and_authorize_job(), _call_with_policy_context())
+    return json_response(202 if job.state == "running" else 200, job_entry(job))
+
+
+@blueprint.post("/buckets/<name:bucket>/jobs/plan")
+@described(
+    action="s3:ListBucket",
+    body=JobOrder,
+    returns=PlanPage,
+    query=("cursor",),
+    authorized_by_view=True,
+    logged_as="jobs_plan",
+)
+async def plan_job() -> Response:
+    """Get one page of the changes that a job would make, without changing anything."""
+    scope, cursor = await _parse_and_authorize_job(), request.query.get("cursor")
+    listing = ("plan", scope.kind, scope.bucket, scope.prefix)
+    after, _, reserved = ("" if cursor is None else services.cursors.open(listing, cursor)).partition("\0")
+    batch = await services.jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _call_with_policy_context())
+    counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
+    counts.weaker = batch.weaker
+    steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
+    steps += [PlannedStep(pair.key, "keep", pair.size) for pair in batch.kept]
+    for pair in batch.allowed:
+        counts.count_change(pair.source, pair.target)
+        if pair.source is None:
+            steps.append(PlannedStep(pair.key, "delete", pair.size))
+        else:
+            steps.append(PlannedStep(pair.key, "create" if pair.target is None else "replace", pair.size))
+    forecast = f"\0{msgspec.json.encode(batch.reserved).decode()}" if batch.reserved else ""
+    next_cursor = None if batch.until is None else services.cursors.seal(listing, batch.until + forecast)
+    return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
+
+
+async def _parse_and_authorize_job() -> JobScope:
+    """Parse the job in the request body, check that the caller may read its source, and return its scope."""
+    what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
+    order: JobOrder
+    order = await request.read_json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
+    reads_snapshots = not isinstance(order, RenameOrder)
+    await services.jobs.authorize_source_listing(
+        bucket, order.prefix, _call_with_policy_context(), reads_snapshots=reads_snapshots
+    )
+    match order:
+        case RestoreOrder(to, prefix, keep_new):
+            point = await services.operations.snapshots.resolve_point_in_time(bucket, to, request.call)
+            return JobScope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
+        case CloneOrder(into, at, prefix):
+            origin = (
+                None
+                if at is None
+                else await services.operations.snapshots.resolve_point_in_time(bucket, at, request.call)
+            )
+            return JobScope("clone", bucket, origin, prefix, into, prefix)
+        case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
+            return JobScope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
+
+
+@blueprint.get("/buckets/<name:bucket>/jobs")
+@described(action="s3:ListBucket", returns=JobList, authorized_by_view=True)
+async def list_jobs() -> Response:
+    """List the running and recently finished jobs that the caller has started, or whose source the caller may
+    list."""
+    jobs = await services.jobs.list(request.bucket, _call_with_policy_context())
+    return json_response(200, JobList([*map(job_entry, jobs)]))
+
+
+@blueprint.get("/buckets/<name:bucket>/jobs/<name:job>")
+@described(action="s3:ListBucket", returns=JobEntry, authorized_by_view=True)
+async def get_job(job: str) -> Response:
+    """Get the state of one job. It must be a job that the caller may list."""
+    return json_response(
+        200,
+        job_entry(await services.jobs.find(request.bucket, _parse_job_id(job), _call_with_policy_context())),
+    )
+
+
+@blueprint.delete("/buckets/<name:bucket>/jobs/<name:job>")
+@described(action="s3:ListBucket", returns=JobEntry, authorized_by_view=True)
+async def cancel_job(job: str) -> Response:
+    """Cancel a job. The changes that it has already made are kept. Cancelling another caller's job needs
+    `trilith:ManageSnapshots`."""
+    return json_response(
+        200,
+        job_entry(await services.jobs.cancel(request.bucket, _parse_job_id(job), _call_with_policy_context())),
+    )
+
+
+def _call_with_policy_context() -> CallWithContext:
     return CallWithContext(request.call, request.context)
 
 
-def _parse_job_id(request: RestRequest) -> int:
-    text = request.label
+def _parse_job_id(text: str) -> int:
     if not (text.isascii() and text.isdigit() and len(text) < 19):
         raise Refused("NoSuchJob", f"a job id must be a number, not {text[:40]!r}")
     return int(text)

@@ -1,8 +1,9 @@
-"""Handlers for requests on objects: PUT (also copies), GET, HEAD, DELETE."""
+"""REST routes for requests on objects: PUT (also copies), GET, HEAD, DELETE."""
 
 from functools import partial
 
-from api.core.access.authorizer import Authorizer
+from quart import Blueprint
+
 from api.core.access.cache_headers import HEADERS_REPEATED_IN_304, with_cache_headers
 from api.core.access.locks import may_bypass_governance, may_read_entire_lock, object_lock_visible_to_caller
 from api.core.encryption.headers import (
@@ -12,7 +13,6 @@ from api.core.encryption.headers import (
     parse_encryption_headers,
 )
 from api.core.operations.object_reads import check_not_archived
-from api.core.operations.objects import Objects
 from api.core.operations.values import MetadataChanges, NewObject, UnlockedVersion, reported_version_id
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response, object_written_response, require_no_body, version_headers
@@ -27,7 +27,7 @@ from api.protocols.rest.headers import (
     parse_object_metadata,
     requested_version,
 )
-from api.protocols.rest.request import RestRequest
+from api.protocols.rest.request import IN_DEFAULT_BUCKET, request, services
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
     deciding_condition_header,
@@ -44,176 +44,183 @@ from api.runtime.http.storage_classes import requested_storage_class, storage_cl
 from api.runtime.openapi.operations import described
 from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJECT_HEADERS
 from cluster.errors import Refused
-from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.objects import ObjectFound
 
+blueprint = Blueprint("objects", __name__)
 
-class ObjectHandlers:
-    """REST handlers that write, read and delete a single object."""
 
-    def __init__(self, objects: Objects, authorizer: Authorizer, limits: Limits) -> None:
-        self._authorizer = authorizer
-        self._objects = objects
-        self._limits = limits
-
-    @described(
-        "put_object",
-        body=bytes | None,
-        returns=schema.ObjectStored,
-        status=(200, 201),
-        headers=CONTENT_HEADERS + CONDITIONS + NEW_OBJECT_HEADERS,
+@blueprint.put("/buckets/<name:bucket>/objects/<rest:key>")
+@blueprint.put("/objects/<rest:key>", defaults=IN_DEFAULT_BUCKET)
+@described(
+    action="s3:PutObject",
+    body=bytes | None,
+    returns=schema.ObjectStored,
+    status=(200, 201),
+    headers=CONTENT_HEADERS + CONDITIONS + NEW_OBJECT_HEADERS,
+    logged_as="object",
+)
+async def put_object() -> Response:
+    """Upload an object, or copy it from X-Copy-Source. Returns 201 if the key was new, otherwise 200."""
+    headers = request.message.headers
+    condition = parse_conditions(headers)
+    if COPY_SOURCE in headers:
+        return await _copy_object()
+    expected = expected_digests(headers)
+    if "content-range" in headers:
+        raise Refused("InvalidArgument", "content-range is not allowed with PUT: an object cannot be written partially")
+    written = await services.operations.objects.put(
+        request.bucket,
+        request.key,
+        NewObject(
+            parse_object_metadata(headers, services.config.limits),
+            encryption=parse_encryption_headers(request.message),
+            storage_class=requested_storage_class(headers),
+        ),
+        request.message.body,
+        size=check_body_size(request.message.length, services.config.limits),
+        expected=expected,
+        condition=condition,
+        call=request.call,
     )
-    async def put(self, request: RestRequest) -> Response:
-        """Upload an object, or copy it from X-Copy-Source. Returns 201 if the key was new, otherwise 200."""
-        headers = request.headers
-        condition = parse_conditions(headers)
-        if COPY_SOURCE in headers:
-            return await self._copy_object(request)
-        expected = expected_digests(headers)
-        if "content-range" in headers:
-            raise Refused(
-                "InvalidArgument", "content-range is not allowed with PUT: an object cannot be written partially"
-            )
-        written = await self._objects.put(
-            request.bucket,
-            request.key,
-            NewObject(
-                parse_object_metadata(headers, self._limits),
-                encryption=parse_encryption_headers(request.http),
-                storage_class=requested_storage_class(headers),
-            ),
-            request.http.body,
-            size=check_body_size(request.http.length, self._limits),
-            expected=expected,
-            condition=condition,
-            call=request.call,
-        )
-        return object_written_response(written)
+    return object_written_response(written)
 
-    async def _copy_object(self, request: RestRequest) -> Response:
-        headers = request.headers
-        require_no_body(request.http, f"a request with {COPY_SOURCE}")
-        source = parse_copy_source(headers)
-        names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
-        written = await self._objects.copy(
-            source,
-            (request.bucket, request.key),
-            NewObject(
-                MetadataChanges(
-                    parse_object_metadata(headers, self._limits) if copy_replaces_metadata(headers) else None
-                ),
-                encryption=parse_encryption_headers(request.http),
-                storage_class=requested_storage_class(headers),
-            ),
-            source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
-            condition=parse_conditions(headers),
-            call=request.call,
-            require_tags=partial(self._authorizer.authorize_tag_copy, *names, request.call, request.context),
-            source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
-        )
-        return object_written_response(written)
 
-    @described(
-        "get_object",
-        returns=(bytes, schema.ObjectMetadata),
-        status=(200, 206, 304),
-        headers=("Range", *CONDITIONS, *CHECK_CONTENT),
+async def _copy_object() -> Response:
+    headers = request.message.headers
+    require_no_body(request.message, f"a request with {COPY_SOURCE}")
+    source = parse_copy_source(headers)
+    names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
+    written = await services.operations.objects.copy(
+        source,
+        (request.bucket, request.key),
+        NewObject(
+            MetadataChanges(
+                parse_object_metadata(headers, services.config.limits) if copy_replaces_metadata(headers) else None
+            ),
+            encryption=parse_encryption_headers(request.message),
+            storage_class=requested_storage_class(headers),
+        ),
+        source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
+        condition=parse_conditions(headers),
+        call=request.call,
+        require_tags=partial(services.authorizer.authorize_tag_copy, *names, request.call, request.context),
+        source_key=parse_customer_key(request.message, SOURCE_CUSTOMER),
     )
-    async def get(self, request: RestRequest) -> Response:
-        """Download an object or a byte range of it. With `?metadata`, get its metadata as JSON instead. `?version=ID`
-        selects a version other than the current one. HEAD returns the same headers without a body."""
-        headers, key = request.headers, request.key
-        head = request.http.method == "HEAD"
-        as_json = "metadata" in request.query
-        offset, length = requested_start_and_length(headers.get("range"))
-        found = await self._objects.find(
-            request.bucket,
-            key,
-            request.call,
-            with_holders=not (head or as_json),
-            version=requested_version(request.query),
-            offset=offset,
-            length=length,
-        )
-        unlocked = await self._decrypt_object_key_if_needed(request, found)
-        found, version = unlocked.found, unlocked.found.version
-        fields = with_cache_headers(_object_headers(found), found, headers, request.call)
-        for name in CONDITION_HEADERS:
-            if name in headers:
-                condition = parse_conditions(headers)
-                match evaluate_read_conditions(condition, version.etag, version.created_ms):
-                    case "failed":
-                        raise precondition_failed(key, deciding_condition_header(condition, "failed"))
-                    case "not_modified":
-                        return Response(
-                            304,
-                            (
-                                *_cache_validator_headers(found),
-                                *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304),
-                            ),
-                        )
-                    case "go":
-                        break
-        if as_json:
-            return await self._metadata_response(request, found)
-        span: Span | None = None
-        if "range" in headers and if_range_allows_range(headers.get("if-range"), version.etag, version.created_ms):
-            span = parse_range(headers["range"], version.size)
-        fields += encryption_headers(unlocked.encryption)
-        status = 200
-        if span is None:
-            span = Span(0, version.size)
-        else:
-            status = 206
-            fields.append(("content-range", content_range(span, version.size)))
-        length = span.stop - span.start
-        if head:
-            return Response(status, tuple(fields), length=length)
-        content = self._objects.open_content(found, span, request.call, unlocked.key)
-        if isinstance(content, bytes):
-            return Response(status, tuple(fields), content, length=length)
-        return Response(status, tuple(fields), stream=content, length=length)
+    return object_written_response(written)
 
-    async def _decrypt_object_key_if_needed(self, request: RestRequest, found: ObjectFound) -> UnlockedVersion:
-        """Obtain the decryption key of an encrypted object, if the request needs it.
 
-        A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
-        """
-        arguments = found, request.key, parse_customer_key(request.http), request.call
-        if "metadata" in request.query:
-            return await self._objects.try_decrypt_checksums(*arguments)
-        if request.http.method == "HEAD":
-            return await self._objects.decrypt_object_key(*arguments, "checksums")
-        check_not_archived(found, request.key)
-        return await self._objects.decrypt_object_key(*arguments)
+@blueprint.route("/buckets/<name:bucket>/objects/<rest:key>", methods=["GET", "HEAD"])
+@blueprint.route("/objects/<rest:key>", methods=["GET", "HEAD"], defaults=IN_DEFAULT_BUCKET)
+@described(
+    action="s3:GetObject",
+    returns=(bytes, schema.ObjectMetadata),
+    status=(200, 206, 304),
+    headers=("Range", *CONDITIONS, *CHECK_CONTENT),
+    query=("metadata", "version"),
+    logged_as="object",
+)
+async def get_object() -> Response:
+    """Download an object or a byte range of it. With `?metadata`, get its metadata as JSON instead. `?version=ID`
+    selects a version other than the current one. HEAD returns the same headers without a body."""
+    headers, key = request.message.headers, request.key
+    head = request.message.method == "HEAD"
+    as_json = "metadata" in request.query
+    offset, length = requested_start_and_length(headers.get("range"))
+    found = await services.operations.objects.find(
+        request.bucket,
+        key,
+        request.call,
+        with_holders=not (head or as_json),
+        version=requested_version(request.query),
+        offset=offset,
+        length=length,
+    )
+    unlocked = await _decrypt_object_key_if_needed(found)
+    found, version = unlocked.found, unlocked.found.version
+    fields = with_cache_headers(_object_headers(found), found, headers, request.call)
+    for name in CONDITION_HEADERS:
+        if name in headers:
+            condition = parse_conditions(headers)
+            match evaluate_read_conditions(condition, version.etag, version.created_ms):
+                case "failed":
+                    raise precondition_failed(key, deciding_condition_header(condition, "failed"))
+                case "not_modified":
+                    return Response(
+                        304,
+                        (
+                            *_cache_validator_headers(found),
+                            *(one for one in fields if one[0] in HEADERS_REPEATED_IN_304),
+                        ),
+                    )
+                case "go":
+                    break
+    if as_json:
+        return await _metadata_response(found)
+    span: Span | None = None
+    if "range" in headers and if_range_allows_range(headers.get("if-range"), version.etag, version.created_ms):
+        span = parse_range(headers["range"], version.size)
+    fields += encryption_headers(unlocked.encryption)
+    status = 200
+    if span is None:
+        span = Span(0, version.size)
+    else:
+        status = 206
+        fields.append(("content-range", content_range(span, version.size)))
+    length = span.stop - span.start
+    if head:
+        return Response(status, tuple(fields), length=length)
+    content = services.operations.objects.open_content(found, span, request.call, unlocked.key)
+    if isinstance(content, bytes):
+        return Response(status, tuple(fields), content, length=length)
+    return Response(status, tuple(fields), stream=content, length=length)
 
-    async def _metadata_response(self, request: RestRequest, found: ObjectFound) -> Response:
-        name = ObjectName(request.bucket, request.key, requested_version(request.query))
-        lock, call, context = found.version.lock, request.call, request.context
-        is_hidden = found.bucket.lock is not None and not await may_read_entire_lock(
-            self._authorizer, name, call, context
-        )
-        if is_hidden:
-            lock = await object_lock_visible_to_caller(self._authorizer, name, lock, call, context)
-        described = descriptions.object_metadata(name.key, found, lock, is_hidden=is_hidden)
-        if requests_content_check(request.headers) and await self._objects.is_version_unreadable(found, name.key, call):
-            described.unreadable = True
-        return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
-    @described("delete_object", headers=CONDITIONS)
-    async def delete(self, request: RestRequest) -> Response:
-        """Delete an object, or create a delete marker in a versioned bucket. With `?version=ID`, delete that version
-        permanently. Returns 204, even if the object does not exist."""
-        name, call = ObjectName(request.bucket, request.key, requested_version(request.query)), request.call
-        is_bypass_requested = parse_boolean_parameter(request.query, "bypass") and name.which is not None
-        bypass = is_bypass_requested and await may_bypass_governance(self._authorizer, name, call, request.context)
-        deleted = await self._objects.delete(
-            name.bucket, name.key, parse_conditions(request.headers), call, version=name.which, bypass=bypass
-        )
-        marker = [("x-delete-marker", "true")] if deleted.delete_marker else []
-        return Response(204, (*marker, *version_headers(deleted.version_id)))
+async def _decrypt_object_key_if_needed(found: ObjectFound) -> UnlockedVersion:
+    """Obtain the decryption key of an encrypted object, if the request needs it.
+
+    A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
+    """
+    arguments = found, request.key, parse_customer_key(request.message), request.call
+    if "metadata" in request.query:
+        return await services.operations.objects.try_decrypt_checksums(*arguments)
+    if request.message.method == "HEAD":
+        return await services.operations.objects.decrypt_object_key(*arguments, "checksums")
+    check_not_archived(found, request.key)
+    return await services.operations.objects.decrypt_object_key(*arguments)
+
+
+async def _metadata_response(found: ObjectFound) -> Response:
+    name = ObjectName(request.bucket, request.key, requested_version(request.query))
+    lock, call, context = found.version.lock, request.call, request.context
+    is_hidden = found.bucket.lock is not None and not await may_read_entire_lock(
+        services.authorizer, name, call, context
+    )
+    if is_hidden:
+        lock = await object_lock_visible_to_caller(services.authorizer, name, lock, call, context)
+    described = descriptions.object_metadata(name.key, found, lock, is_hidden=is_hidden)
+    if requests_content_check(request.message.headers) and await services.operations.objects.is_version_unreadable(
+        found, name.key, call
+    ):
+        described.unreadable = True
+    return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
+
+
+@blueprint.delete("/buckets/<name:bucket>/objects/<rest:key>")
+@blueprint.delete("/objects/<rest:key>", defaults=IN_DEFAULT_BUCKET)
+@described(action="s3:DeleteObject", headers=CONDITIONS, query=("version", "bypass"), logged_as="object")
+async def delete_object() -> Response:
+    """Delete an object, or create a delete marker in a versioned bucket. With `?version=ID`, delete that version
+    permanently. Returns 204, even if the object does not exist."""
+    name, call = ObjectName(request.bucket, request.key, requested_version(request.query)), request.call
+    is_bypass_requested = parse_boolean_parameter(request.query, "bypass") and name.which is not None
+    bypass = is_bypass_requested and await may_bypass_governance(services.authorizer, name, call, request.context)
+    deleted = await services.operations.objects.delete(
+        name.bucket, name.key, parse_conditions(request.message.headers), call, version=name.which, bypass=bypass
+    )
+    marker = [("x-delete-marker", "true")] if deleted.delete_marker else []
+    return Response(204, (*marker, *version_headers(deleted.version_id)))
 
 
 def _version_headers(found: ObjectFound) -> list[tuple[str, str]]:

@@ -1,55 +1,69 @@
-"""Handlers for the quota and the rate limits of a bucket."""
+"""REST routes for the quota and the rate limits of a bucket."""
 
 from msgspec import UNSET, UnsetType
+from quart import Blueprint
 
-from api.core.operations.operations import Operations
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import RestRequest
+from api.protocols.rest.request import request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
 from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
+blueprint = Blueprint("quotas", __name__)
 
-class QuotaHandlers:
-    """REST handlers for the quota and the rate limits of a bucket."""
 
-    def __init__(self, operations: Operations) -> None:
-        self._buckets = operations.buckets
-        self._quotas = operations.quotas
+@blueprint.get("/buckets/<name:bucket>/quota")
+@described(action="s3:ListBucket", returns=schema.QuotaList)
+async def get_quota() -> Response:
+    """Get the quota of the bucket and the quota of its owner."""
+    return await _quota_response()
 
-    @described("get_quota", returns=schema.QuotaList)
-    async def get(self, request: RestRequest) -> Response:
-        """Get the quota of the bucket and the quota of its owner."""
-        found = await self._buckets.find(request.bucket, request.call)
-        quotas = await self._quotas.quotas_for_bucket(found.bucket, request.call)
-        return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
-    @described("put_quota", body=schema.QuotaChange, returns=schema.QuotaList)
-    async def put(self, request: RestRequest) -> Response:
-        """Change the bucket's quota. Omitted limits stay unchanged, and null removes a limit."""
-        what = "a quota, whose bytes_max and objects_max must be numbers above 0, or null"
-        body = await request.json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
-        await self._quotas.set(build_quota_command("bucket", request.bucket, body), request.call)
-        return await self.get(request)
+async def _quota_response() -> Response:
+    found = await services.operations.buckets.find(request.bucket, request.call)
+    quotas = await services.operations.quotas.quotas_for_bucket(found.bucket, request.call)
+    return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
-    @described("get_rate_limits", returns=schema.RateLimits)
-    async def get_rates(self, request: RestRequest) -> Response:
-        """Get the rate limits of the bucket."""
-        found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, descriptions.rate_limits(found.bucket.rates))
 
-    @described("put_rate_limits", body=schema.RateLimits, returns=schema.RateLimits)
-    async def put_rates(self, request: RestRequest) -> Response:
-        """Change the bucket's rate limits. Omitted limits stay unchanged, and null removes a limit."""
-        what = (
-            "rate limits, where requests_per_s is null or at least 1, and bytes_per_s is null or at least "
-            f"{schema.RATE_BYTES_MIN}"
-        )
-        body = await request.json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
-        await self._quotas.set(build_rate_limits_command("bucket", request.bucket, body), request.call)
-        return await self.get_rates(request)
+@blueprint.put("/buckets/<name:bucket>/quota")
+@described(
+    action="s3:PutBucketPolicy", body=schema.QuotaChange, returns=schema.QuotaList, admin_action="trilith:ManageQuotas"
+)
+async def put_quota() -> Response:
+    """Change the bucket's quota. Omitted limits stay unchanged, and null removes a limit."""
+    what = "a quota, whose bytes_max and objects_max must be numbers above 0, or null"
+    body = await request.read_json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
+    await services.operations.quotas.set(build_quota_command("bucket", request.bucket, body), request.call)
+    return await _quota_response()
+
+
+@blueprint.get("/buckets/<name:bucket>/limits")
+@described(action="s3:ListBucket", returns=schema.RateLimits)
+async def get_rate_limits() -> Response:
+    """Get the rate limits of the bucket."""
+    return await _rate_limits_response()
+
+
+async def _rate_limits_response() -> Response:
+    found = await services.operations.buckets.find(request.bucket, request.call)
+    return json_response(200, descriptions.rate_limits(found.bucket.rates))
+
+
+@blueprint.put("/buckets/<name:bucket>/limits")
+@described(
+    action="s3:PutBucketPolicy", body=schema.RateLimits, returns=schema.RateLimits, admin_action="trilith:ManageQuotas"
+)
+async def put_rate_limits() -> Response:
+    """Change the bucket's rate limits. Omitted limits stay unchanged, and null removes a limit."""
+    what = (
+        "rate limits, where requests_per_s is null or at least 1, and bytes_per_s is null or at least "
+        f"{schema.RATE_BYTES_MIN}"
+    )
+    body = await request.read_json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
+    await services.operations.quotas.set(build_rate_limits_command("bucket", request.bucket, body), request.call)
+    return await _rate_limits_response()
 
 
 def build_rate_limits_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRateLimits:

@@ -1,58 +1,92 @@
-"""The type for a REST request after routing, authentication and authorization."""
+"""What every view of the REST API uses: the current `request`, and the `services` of the API process."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from typing import cast
 
+import quart
+from werkzeug.local import LocalProxy
+
+from api.core.access.authorizer import Authorizer
+from api.core.access.bearer import Authenticator
 from api.core.access.call import Call
-from api.core.access.principal import Context
+from api.core.access.principal import Context, Principal
+from api.core.operations.inventory.inventories import Inventories
+from api.core.operations.jobs.jobs import Jobs
+from api.core.operations.operations import Operations
+from api.core.operations.permissions.bucket_access import BucketAccess
+from api.core.operations.permissions.links import Links
 from api.protocols.rest.bodies import read_json
-from api.protocols.rest.routes import Target
-from api.runtime.http.messages import Request, Response
+from api.protocols.rest.cursors import Cursors
+from api.runtime.http.messages import Request
+from api.runtime.http.quart_adapter import AdaptedRequest
+from cluster.config import Config
 from cluster.errors import Refused
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.model import DEFAULT_BUCKET
+
+type SignatureAuthenticator = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
+"""A function that authenticates a request by its AWS signature. It returns the caller, the request with its verified
+body, and the context for evaluating policy conditions."""
+
+IN_DEFAULT_BUCKET = {"bucket": DEFAULT_BUCKET}
+"""The `defaults` of the short paths that begin with `/objects`."""
 
 
 @dataclass(frozen=True, slots=True)
-class RestRequest:
-    """An authenticated and authorized REST request.
+class RestServices:
+    """The components of an API process that the REST API calls."""
 
-    The path components and `query` are decoded, and are empty if the request does not have them. `upload` and `part`
-    are not validated yet. `context` is for additional authorization checks.
+    config: Config
+    operations: Operations
+    access: BucketAccess
+    authorizer: Authorizer
+    authenticator: Authenticator
+    authenticate_aws_signature: SignatureAuthenticator
+    cursors: Cursors
+    jobs: Jobs
+    links: Links
+    inventories: Inventories
+
+
+class RestRequest(AdaptedRequest):
+    """A request to the REST API. `api.protocols.rest.authorization` sets its attributes before the view runs.
+
+    `bucket` and `key` are the decoded names that were authorized, or empty if the route has none. `context` is for
+    additional authorization checks.
     """
 
-    http: Request
     bucket: str
     key: str
-    upload: str
-    part: str
     query: Mapping[str, str]
     call: Call
     context: Context
-    json_bytes_max: int
-    label: str = ""
+    read_object: ObjectName | None = None
+    """The object that an authorized GET, HEAD or copy reads."""
 
-    @property
-    def headers(self) -> Mapping[str, str]:
-        """The request's headers by lower-case name."""
-        return self.http.headers
+    def __init__(self, message: Request, services: RestServices) -> None:
+        super().__init__(message)
+        self.services = services
 
-    async def maybe_json[T](self, shape: type[T], what: str) -> T | None:
+    async def maybe_read_json[T](self, shape: type[T], what: str) -> T | None:
         """Decode the JSON body as `shape`, or return None if the body is empty. `what` describes the expected body in
         error messages."""
-        return await read_json(self.http, shape, self.json_bytes_max, what=what)
+        return await read_json(self.message, shape, self.services.config.limits.json_body_bytes_max, what=what)
 
-    async def json[T](self, shape: type[T], must_be: str, what: str = "") -> T:
+    async def read_json[T](self, shape: type[T], must_be: str, what: str = "") -> T:
         """Decode the required JSON body as `shape`. Raises Refused (MalformedJSON) if it is invalid or empty.
 
         `must_be` completes the message "it must be ..." for an empty body, and `what` describes the expected body in
         other errors.
         """
-        body = await self.maybe_json(shape, what or f"a value {must_be}")
+        body = await self.maybe_read_json(shape, what or f"a value {must_be}")
         if body is None:
             raise Refused("MalformedJSON", f"the body is empty; it must be {must_be}")
         return body
 
 
-type Handler = Callable[[RestRequest], Awaitable[Response]]
-type RouteTable = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
-"""The routing table. For each kind of path and HTTP method, it has the action to authorize, the handler and the allowed
-query parameters."""
+request = cast("RestRequest", quart.request)
+"""The request that is being handled."""
+
+services = cast("RestServices", LocalProxy(lambda: request.services))
+"""The components of the API process that handles the request."""

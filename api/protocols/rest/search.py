@@ -1,57 +1,45 @@
-"""The REST handler that searches for objects by name, size, date, type, tags or metadata."""
+"""REST routes that searches for objects by name, size, date, type, tags or metadata."""
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
-from api.core.access.authorizer import Authorizer
+from quart import Blueprint
+
 from api.core.operations.search import search
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import parse_page_limit
 from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
-from api.protocols.rest.request import RestRequest, RouteTable
+from api.protocols.rest.request import request, services
 from api.runtime.http.messages import Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.objects import FindObjects
 from metaraft.protocol.search import Filter
 
 _CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "created_before", "created_after")
 
 
-@dataclass(frozen=True, slots=True)
-class SearchHandler:
-    """The REST handler that lists the objects that match search conditions."""
+blueprint = Blueprint("search", __name__)
 
-    meta: Metadata
-    authorizer: Authorizer
-    cursors: Cursors
 
-    def routes(self) -> RouteTable:
-        """Return the route of this handler."""
-        return {"search": {"GET": ("s3:ListBucket", self.get, (*_CONDITIONS, "prefix", "limit", "cursor"))}}
+@blueprint.get("/buckets/<name:bucket>/search")
+@described(action="s3:ListBucket", returns=schema.SearchPage, query=(*_CONDITIONS, "prefix", "limit", "cursor"))
+async def find_objects() -> Response:
+    """Find the current objects that match all conditions. A page may be empty although more pages follow.
 
-    @described("find_objects", returns=schema.SearchPage)
-    async def get(self, request: RestRequest) -> Response:
-        """Find the current objects that match all conditions. A page may be empty although more pages follow.
-
-        `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
-        """
-        given = request.query
-        validate_key_fragment("prefix", prefix := given.get("prefix", ""))
-        scope = ("search", request.bucket, prefix)
-        after, limit = parse_start_marker(self.cursors, given, scope), parse_page_limit(given, LIST_LIMIT_MAX)
-        query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)
-        found = await search(self.meta, self.authorizer, query, request.call, request.context)
-        cursor = None if found.next_after is None else self.cursors.seal(scope, found.next_after)
-        return json_response(
-            200, schema.SearchPage([*map(descriptions.object_entry, found.objects)], found.denied, cursor)
-        )
+    `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
+    """
+    given = request.query
+    validate_key_fragment("prefix", prefix := given.get("prefix", ""))
+    scope = ("search", request.bucket, prefix)
+    after, limit = parse_start_marker(services.cursors, given, scope), parse_page_limit(given, LIST_LIMIT_MAX)
+    query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)
+    found = await search(services.operations.meta, services.authorizer, query, request.call, request.context)
+    cursor = None if found.next_after is None else services.cursors.seal(scope, found.next_after)
+    return json_response(200, schema.SearchPage([*map(descriptions.object_entry, found.objects)], found.denied, cursor))
 
 
 def _parse_filter(given: Mapping[str, str]) -> Filter:

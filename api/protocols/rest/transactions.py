@@ -1,12 +1,12 @@
-"""The handler for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
+"""REST routes for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
 transaction step."""
 
 import re
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from msgspec import UNSET
+from quart import Blueprint
 
-from api.core.access.authorizer import Authorizer
 from api.core.encryption.choice import EncryptionChoice
 from api.core.operations.names import decode_key
 from api.core.operations.transactions.permissions import StepAuthorizer
@@ -34,8 +34,9 @@ from api.core.operations.values import (
 from api.protocols.rest.bodies import json_response, read_small_body
 from api.protocols.rest.errors import error_code
 from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, expected_digests, parse_object_metadata
-from api.protocols.rest.request import RestRequest
+from api.protocols.rest.request import request, services
 from api.protocols.rest.transactions_schema import (
+    PATH,
     AnyOperation,
     CheckOperation,
     CopyOperation,
@@ -56,7 +57,7 @@ from api.runtime.http.storage_classes import STORAGE_CLASS, requested_storage_cl
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from api.runtime.http.timestamps import iso_time
 from api.runtime.http.version_ids import parse_version, selector_version_id
-from api.runtime.openapi.operations import described
+from api.runtime.openapi.operations import ANY_KEY, described
 from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 from cluster.text import decode_json
@@ -79,69 +80,67 @@ _PER_OPERATION_HEADERS = (
 apply to its operations."""
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionHandler:
-    """The REST handler that runs a transaction."""
+blueprint = Blueprint("transactions", __name__)
 
-    transactions: Transactions
-    authorizer: Authorizer
-    limits: Limits
 
-    @described("run_transaction", body=Transaction, returns=TransactionDone)
-    async def post(self, request: RestRequest) -> Response:
-        """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
-        error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
-        Version 4 is accepted too."""
-        operations = await self._read_operations(request)
-        steps: list[Step] = []
-        notes = [RequestLogFields() for _ in operations]
-        code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
-        try:
-            for number, operation in enumerate(operations):
-                with attribute_errors_to_step(number):
-                    steps.append(operation_to_step(operation, self.limits))
-            done = await self.transactions.run(
-                steps, StepAuthorizer(self.authorizer, request.context), request.call, notes
+@blueprint.post(PATH)
+@described(action=ANY_KEY, body=Transaction, returns=TransactionDone)
+async def run_transaction() -> Response:
+    """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
+    error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
+    Version 4 is accepted too."""
+    operations = await _read_operations()
+    steps: list[Step] = []
+    notes = [RequestLogFields() for _ in operations]
+    code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
+    try:
+        for number, operation in enumerate(operations):
+            with attribute_errors_to_step(number):
+                steps.append(operation_to_step(operation, services.config.limits))
+        done = await Transactions(services.operations).run(
+            steps, StepAuthorizer(services.authorizer, request.context), request.call, notes
+        )
+        code = ""
+    except TrilithError as error:
+        code = error_code(error)
+        if (failed := failed_step_number(error)) is not None:
+            error.message = f"operation {failed} ({_describe_operation(operations[failed])}): {error.message}"
+        raise
+    finally:
+        request.call.notes.objects = [
+            note for one in zip(steps, notes, strict=False) for note in _audit_records(*one, code)
+        ]
+    results = [_operation_result(*one) for one in zip(operations, steps, done.results, strict=True)]
+    return json_response(200, TransactionDone(iso_time(done.time_ms), results))
+
+
+async def _read_operations() -> list[AnyOperation]:
+    for name in request.message.headers:
+        if name.startswith(_PER_OPERATION_HEADERS):
+            raise Refused(
+                "InvalidHeader",
+                f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual operations",
             )
-            code = ""
-        except TrilithError as error:
-            code = error_code(error)
-            if (failed := failed_step_number(error)) is not None:
-                error.message = f"operation {failed} ({_describe_operation(operations[failed])}): {error.message}"
-            raise
-        finally:
-            request.call.notes.objects = [
-                note for one in zip(steps, notes, strict=False) for note in _audit_records(*one, code)
-            ]
-        results = [_operation_result(*one) for one in zip(operations, steps, done.results, strict=True)]
-        return json_response(200, TransactionDone(iso_time(done.time_ms), results))
-
-    async def _read_operations(self, request: RestRequest) -> list[AnyOperation]:
-        for name in request.headers:
-            if name.startswith(_PER_OPERATION_HEADERS):
-                raise Refused(
-                    "InvalidHeader",
-                    f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual "
-                    "operations",
-                )
-        expected = expected_digests(request.headers)
-        body = await read_small_body(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
-        # Use the HTTP request's deadline, which was extended if reading the body had to wait for memory.
-        request.call.deadline = max(request.call.deadline, request.http.deadline)
-        if expected.values:
-            digester = Digester(expected.values)
-            digester.update(body)
-            digester.digests().check(expected)
-        try:
-            operations = decode_json(body, Transaction).operations
-        except ValueError as error:
-            raise Refused("MalformedJSON", f"the request body is not valid JSON for a transaction ({error})") from None
-        if not operations:
-            raise Refused("InvalidArgument", "a transaction must have at least one operation")
-        if len(operations) > OPERATIONS_MAX:
-            message = f"a transaction may have at most {OPERATIONS_MAX} operations, not {len(operations)}"
-            raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
-        return operations
+    expected = expected_digests(request.message.headers)
+    body = await read_small_body(
+        request.message, services.config.limits.transaction_bytes_max, limit="transaction_bytes_max"
+    )
+    # Use the HTTP request's deadline, which was extended if reading the body had to wait for memory.
+    request.call.deadline = max(request.call.deadline, request.message.deadline)
+    if expected.values:
+        digester = Digester(expected.values)
+        digester.update(body)
+        digester.digests().check(expected)
+    try:
+        operations = decode_json(body, Transaction).operations
+    except ValueError as error:
+        raise Refused("MalformedJSON", f"the request body is not valid JSON for a transaction ({error})") from None
+    if not operations:
+        raise Refused("InvalidArgument", "a transaction must have at least one operation")
+    if len(operations) > OPERATIONS_MAX:
+        message = f"a transaction may have at most {OPERATIONS_MAX} operations, not {len(operations)}"
+        raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
+    return operations
 
 
 def _operation_name(operation: AnyOperation) -> str:

@@ -25,7 +25,7 @@ from cluster.errors import Refused
 @dataclass(frozen=True, slots=True)
 class RestSignatureAuthenticator:
     """Authenticates REST requests that have an AWS signature; implements
-    `api.protocols.rest.dialect.SignatureAuthenticator`. The body may have at most `bytes_max` bytes."""
+    `api.protocols.rest.request.SignatureAuthenticator`. The body may have at most `bytes_max` bytes."""
 
     authentication: SignatureAuthentication
     bytes_max: int

@@ -1,12 +1,13 @@
-"""Provides the `@described` decorator, which declares a handler's request and response types for the OpenAPI document.
+"""Provides the `@described` decorator, with which a view of the REST API or the operator API declares its permission,
+its parameters and its types. Authorization and the OpenAPI document both use this declaration.
 
-On the operator port, the decorator also declares the permission that the handler requires. The type of a body or a
-response is a msgspec type for JSON, `bytes` for binary content, or `str` for text.
+The type of a body or a response is a msgspec type for JSON, `bytes` for binary content, or `str` for text.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from inspect import getdoc
+from typing import Any
 
 ANY_KEY = "any key"
 """The value of `action` for a route that any valid access key may call."""
@@ -14,19 +15,23 @@ ANY_KEY = "any key"
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """The description of a handler. See `described` for the fields; `text` is the handler's docstring."""
+    """The description of a view. See `described` for the fields; `text` is the view's docstring."""
 
     name: str
-    action: str = ""
-    body: object = None
-    returns: tuple[object, ...] = ()
-    statuses: tuple[int, ...] = (204,)
-    query: tuple[str, ...] = ()
-    headers: tuple[str, ...] = ()
+    action: str
+    body: object
+    returns: tuple[object, ...]
+    statuses: tuple[int, ...]
+    query: tuple[str, ...]
+    headers: tuple[str, ...]
+    tag: str
+    authorized_by_view: bool
+    admin_action: str
+    logged_as: str
     text: str = ""
 
 
-def described[F: Callable[..., object]](
+def described[**P](
     name: str = "",
     *,
     action: str = "",
@@ -35,28 +40,36 @@ def described[F: Callable[..., object]](
     status: int | tuple[int, ...] = (),
     query: tuple[str, ...] = (),
     headers: tuple[str, ...] = (),
-) -> Callable[[F], F]:
-    """Return a decorator that attaches an OpenAPI description to a handler.
+    tag: str = "",
+    authorized_by_view: bool = False,
+    admin_action: str = "",
+    logged_as: str = "",
+) -> Callable[[Callable[P, object]], Callable[P, Any]]:
+    """Return a decorator that attaches a description to a view.
 
-    `name` is the name of the operation in generated clients, and defaults to the function's name. `action` is the entry
-    of `CLUSTER_ACTIONS` that an operator route requires; without an action, only the root key may call the route.
-    `body` may be `Type | None` if the body is optional. `returns` may be a tuple of alternatives. `status` defaults to
-    200, or to 204 if nothing is returned. `query` and `headers` list parameter names, which
-    `api.runtime.openapi.parameters` documents. The REST API gets the action and the query parameters from its route
-    table instead.
+    * `name` is the name of the operation in generated clients, and defaults to the function's name.
+    * `action` is the IAM action that the caller needs. Without an action, only the root key may call the view.
+    * `body` may be `Type | None` if the body is optional, and `returns` may be a tuple of alternatives.
+    * `status` defaults to 200, or to 204 if nothing is returned.
+    * `query` and `headers` list parameter names, which `api.runtime.openapi.parameters` documents.
+    * `tag` groups the operation in the OpenAPI document, and defaults to the group of its blueprint.
+
+    `api.protocols.rest.authorization` explains the last three arguments, which only the REST API uses.
     """
     alternatives = returns if isinstance(returns, tuple) else () if returns is None else (returns,)
     statuses = (status,) if isinstance(status, int) else status or (200 if alternatives else 204,)
-    operation = Operation(name, action, body, alternatives, statuses, query, headers)
+    operation = Operation(
+        name, action, body, alternatives, statuses, query, headers, tag, authorized_by_view, admin_action, logged_as
+    )
 
-    def mark(handler: F) -> F:
-        vars(handler)["operation"] = replace(operation, name=name or handler.__name__, text=getdoc(handler) or "")
-        return handler
+    def mark(view: Callable[P, object]) -> Callable[P, Any]:  # Any, because Quart's types lack our own `Response`
+        vars(view)["operation"] = replace(operation, name=name or view.__name__, text=getdoc(view) or "")
+        return view
 
     return mark
 
 
-def openapi_operation_of(handler: object) -> Operation | None:
-    """Return the description that `@described` attached to a handler, or None."""
-    found: Operation | None = getattr(handler, "operation", None)
+def openapi_operation_of(view: object) -> Operation | None:
+    """Return the description that `@described` attached to a view, or None."""
+    found: Operation | None = getattr(view, "operation", None)
     return found

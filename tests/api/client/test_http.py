@@ -16,7 +16,6 @@ from api.client.http import ATTEMPTS, Client, UploadSource, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path
 from api.protocols.rest.headers import parse_copy_source_header as parsed_copy_source
-from api.protocols.rest.routes import match_path
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
@@ -33,6 +32,7 @@ from tests.api.client.http_script import (
     scripted,
 )
 from tests.api.client.scripted_client import client_for
+from tests.api.protocols.rest.routing import route_of
 from tests.api.refusals import raises_code
 
 KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
@@ -276,10 +276,8 @@ def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path
 @given(KEYS)
 def test_every_key_is_unchanged_by_its_path_and_copy_header(key: str) -> None:
     path = object_path(Name("box", key)).encode()
-    route = match_path(path)
-    assert route is not None
-    assert (route.target, route.bucket) == ("object", b"box")
-    assert unquote_to_bytes(route.key).decode() == key
+    view, bucket, raw_key = route_of(path)
+    assert (view, bucket, unquote_to_bytes(raw_key).decode()) == ("get_object", "box", key)
     assert parsed_copy_source(copy_headers(Name("box", key))["X-Copy-Source"]) == ("box", key)
 
 
@@ -288,9 +286,7 @@ def test_every_key_is_unchanged_by_its_path_and_copy_header(key: str) -> None:
 )
 def test_keys_that_look_like_paths_are_unchanged_too(key: str) -> None:
     assert parsed_copy_source(copy_headers(Name("box", key))["X-Copy-Source"]) == ("box", key)
-    route = match_path(object_path(Name("box", key)).encode())
-    assert route is not None
-    assert unquote_to_bytes(route.key).decode() == key
+    assert unquote_to_bytes(route_of(object_path(Name("box", key)).encode())[2]).decode() == key
 
 
 def test_a_bucket_is_one_segment_of_the_path() -> None:

@@ -4,9 +4,9 @@ import pytest
 import trio
 from quart import Blueprint
 
-from api.operator.adapter import AdaptedQuart
 from api.operator.health import PortApp
 from api.runtime.http.messages import NO_BODY, Request
+from api.runtime.http.quart_adapter import AdaptedQuart, AdaptedRequest
 
 PATH = "/minio/health/status"
 
@@ -14,7 +14,7 @@ PATH = "/minio/health/status"
 async def ask_operator(blueprint):
     app = AdaptedQuart()
     app.register_blueprint(blueprint)
-    await app.respond(Request("GET", PATH.encode(), b"", {}, NO_BODY, 0, "127.0.0.1", "id", deadline=0))
+    await app.respond(AdaptedRequest(Request("GET", PATH.encode(), b"", {}, NO_BODY, 0, "127.0.0.1", "id", deadline=0)))
 
 
 async def ask_health(blueprint):

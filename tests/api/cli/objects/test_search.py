@@ -3,8 +3,11 @@
 import json
 
 import pytest
+from werkzeug.exceptions import NotFound
 
-from api.protocols.rest import routes
+from api.protocols.rest.app import rest_app
+from api.protocols.rest.search import find_objects
+from api.runtime.openapi.operations import ANY_KEY, described, openapi_operation_of
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.queries.objects import FindObjects
@@ -49,8 +52,12 @@ async def test_an_older_process_never_ignores_a_condition(older, monkeypatch):
     def unknown(*_):
         raise Refused("BadQuery", "the query is unknown")
 
+    @described(action=ANY_KEY, query=openapi_operation_of(find_objects).query)
+    async def no_such_route():
+        raise NotFound
+
     if older == "api":
-        monkeypatch.delitem(routes._BUCKET_SUBPATHS, b"search")
+        monkeypatch.setitem(rest_app().view_functions, "objects.search.find_objects", no_such_route)
     else:
         monkeypatch.setitem(dispatch._QUERY_FUNCTIONS, FindObjects, unknown)
     async with commands(level=3) as (trilith, cluster):

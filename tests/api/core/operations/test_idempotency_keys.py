@@ -9,8 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from api.protocols.rest.app import RestDialect
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.dialect import compose_rest
+from api.protocols.rest.request import RestServices
 from metaraft.protocol.commands.uploads import CreateUpload
 from tests.api.local_metadata import access_over
 from tests.api.protocols.s3.dialect_client import ROOT
@@ -104,7 +105,8 @@ async def test_requests_have_the_keys_of_earlier_releases(
         meta, operations = client.do.meta, client.do.do
         if vectors is REST:
             access = access_over(meta, operations.buckets)
-            client.dialect = compose_rest(client.do.disks.config, operations, access, AlwaysRoot(), Cursors(bytes(32)))
+            used = client.do.disks.config, operations, access, access.authorizer, AlwaysRoot()
+            client.dialect = RestDialect(RestServices(*used, None, Cursors(bytes(32)), None, None, None))
         keys, upload, apply = [], "", meta.apply
 
         def recording(command, key, **more):

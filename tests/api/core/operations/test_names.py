@@ -17,11 +17,11 @@ from api.protocols.rest.headers import (
     parse_object_metadata,
     parse_page_limit,
 )
-from api.protocols.rest.routes import Route, match_path
 from api.protocols.s3.protocol.operations import OPERATIONS
 from api.runtime.http.messages import parse_headers, parse_query
 from cluster.errors import Refused
 from cluster.limits import Limits
+from tests.api.protocols.rest.routing import route_of
 from tests.api.protocols.s3.supported import COMMON_HEADERS
 from tests.api.refusals import raises_code
 
@@ -32,14 +32,9 @@ LIMITS = Limits()
 @given(KEYS)
 def test_paths_preserve_every_key(key: str) -> None:
     for safe in ("/", ""):
-        route = match_path(b"/objects/" + quote(key, safe=safe).encode())
-        assert route is not None
-        assert route.target == "object"
-        assert route.bucket == b"default"
-        assert decode_key(unquote_to_bytes(route.key)) == key
-        other = match_path(b"/buckets/some/objects/" + quote(key, safe=safe).encode())
-        assert other is not None
-        assert (other.bucket, decode_key(unquote_to_bytes(other.key))) == (b"some", key)
+        for prefix, bucket in (("/objects/", "default"), ("/buckets/some/objects/", "some")):
+            *route, raw_key = route_of((prefix + quote(key, safe=safe)).encode())
+            assert (*route, decode_key(unquote_to_bytes(raw_key))) == ("get_object", bucket, key)
 
 
 @pytest.mark.parametrize(
@@ -65,9 +60,7 @@ def test_paths_preserve_every_key(key: str) -> None:
     ],
 )
 def test_special_characters_in_paths_are_part_of_the_key(raw: bytes, key: str) -> None:
-    route = match_path(b"/objects/" + raw)
-    assert route is not None
-    assert decode_key(unquote_to_bytes(route.key)) == key
+    assert decode_key(unquote_to_bytes(route_of(b"/objects/" + raw)[2].encode("latin-1"))) == key
 
 
 @pytest.mark.parametrize(
@@ -93,21 +86,21 @@ def test_a_key_may_have_1024_bytes() -> None:
 @pytest.mark.parametrize(
     ("path", "route"),
     [
-        (b"/objects", Route("listing", b"default", b"")),
-        (b"/buckets", Route("buckets", b"", b"")),
-        (b"/buckets/b", Route("bucket", b"b", b"")),
-        (b"/buckets/b/objects", Route("listing", b"b", b"")),
-        (b"/buckets/b/objects/", Route("object", b"b", b"")),
-        (b"/buckets/b/objects//", Route("object", b"b", b"/")),
-        (b"/buckets/b/versions", Route("versions", b"b")),
-        (b"/buckets/b/versioning", Route("versioning", b"b")),
-        (b"/buckets/b/uploads", Route("uploads", b"b")),
-        (b"/buckets/b/uploads/", Route("upload", b"b")),
-        (b"/buckets/b/uploads/1", Route("upload", b"b", upload=b"1")),
-        (b"/buckets/b/uploads/1%2F2", Route("upload", b"b", upload=b"1%2F2")),
-        (b"/buckets/b/uploads/1/parts/2", Route("part", b"b", upload=b"1", part=b"2")),
-        (b"/buckets/b/objects/uploads/1", Route("object", b"b", b"uploads/1")),
-        (b"/objects/uploads", Route("object", b"default", b"uploads")),
+        (b"/objects", ("list_objects", "default")),
+        (b"/buckets", ("list_buckets",)),
+        (b"/buckets/b", ("get_bucket", "b")),
+        (b"/buckets/b/objects", ("list_objects", "b")),
+        (b"/buckets/b/objects/", ("get_object", "b", "")),
+        (b"/buckets/b/objects//", ("get_object", "b", "/")),
+        (b"/buckets/b/versions", ("list_versions", "b")),
+        (b"/buckets/b/versioning", ("get_versioning", "b")),
+        (b"/buckets/b/uploads", ("list_uploads", "b")),
+        (b"/buckets/b/uploads/", ("get_upload", "b", "")),
+        (b"/buckets/b/uploads/1", ("get_upload", "b", "1")),
+        (b"/buckets/b/uploads/1%2F2", ("get_upload", "b", "1/2")),
+        (b"/buckets/b/uploads/1/parts/2", ("put_part", "b", "1", "2")),
+        (b"/buckets/b/objects/uploads/1", ("get_object", "b", "uploads/1")),
+        (b"/objects/uploads", ("get_object", "default", "uploads")),
         (b"/uploads", None),
         (b"/buckets/b/uploads/1/", None),
         (b"/buckets/b/uploads/1/parts", None),
@@ -122,8 +115,8 @@ def test_a_key_may_have_1024_bytes() -> None:
         (b"/OBJECTS/a", None),
     ],
 )
-def test_paths_are_not_normalised(path: bytes, route: Route | None) -> None:
-    assert match_path(path) == route
+def test_paths_are_not_normalised(path: bytes, route: tuple[str, ...] | None) -> None:
+    assert route_of(path, "PUT" if b"/parts/" in path else "GET") == route
 
 
 @pytest.mark.parametrize(

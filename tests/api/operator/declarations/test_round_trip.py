@@ -15,7 +15,6 @@ from api.operator.declarations import schema
 from api.operator.declarations.export import export_cluster_declaration
 from api.operator.declarations.file.writing import format_toml, write_secret_files
 from api.operator.declarations.site import TargetCluster
-from api.protocols.rest.routes import path_template
 from api.protocols.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
 from metaraft.protocol.iam.queries import GetIdentity
@@ -67,8 +66,8 @@ async def s3_settings(cluster, bucket):
 
 async def rest_settings(cluster, bucket):
     """The same for the REST API."""
-    table = cluster.apps.router.native.table
-    paths = [path_template(target) for target, methods in table.items() if {"GET", "PUT"} <= methods.keys()]
+    routes = (await cluster.get("/openapi.json")).json["paths"]
+    paths = [path for path, methods in routes.items() if {"get", "put"} <= methods.keys()]
     return {
         path: re.sub(
             rb'"request_id":"\w+"|' + bucket.encode(), b"", (await cluster.get(path.format(bucket=bucket))).body

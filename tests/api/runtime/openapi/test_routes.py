@@ -5,6 +5,7 @@ from collections import Counter
 import api.app
 from api.core.access.policies.actions import CLUSTER_ACTIONS
 from api.operator.app import operator_app
+from api.protocols.rest.app import rest_app
 from api.runtime.openapi.operations import ANY_KEY, openapi_operation_of
 from tests.api.whole_cluster import refused, running_cluster
 
@@ -20,9 +21,10 @@ async def test_every_route_is_described(monkeypatch) -> None:
     async with running_cluster(chunkds=1) as cluster:
         views = {name: view for app in apps for name, view in app.view_functions.items()}
         handlers = [view for name, view in views.items() if not name.startswith("console.")]
-        handlers += [row[1] for methods in cluster.apps.router.native.table.values() for row in methods.values()]
-        missing = {f"{each.__module__}: {each.__name__}" for each in handlers if openapi_operation_of(each) is None}
+        of_rest = rest_app().view_functions.values()
+        missing = [each for each in (*handlers, *of_rest) if openapi_operation_of(each) is None]
         assert not missing, REMEDY
+        assert all(openapi_operation_of(each).action for each in of_rest), "each view of the REST API needs an action"
         of_minio = {"trilith:ManageSettings", "trilith:Restart"}
         assert {openapi_operation_of(each).action for each in handlers} | of_minio == {"", ANY_KEY, *CLUSTER_ACTIONS}
         for app in (cluster.apps.object, cluster.apps.operator):

@@ -19,7 +19,7 @@ from msgspec.json import decode as decode_json
 from api.client.endpoint import ConnectionSettings
 from api.client.http import Client, decode
 from api.core.events.senders import Destination
-from api.protocols.rest.replication import BucketReplication
+from api.protocols.rest.replication_schema import BucketReplication
 from api.steward.replication.examination import probe_target_features
 from cluster.limits import KIB, MIB
 from metaraft.protocol.targets import Target
