@@ -21,10 +21,11 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-tests deb site pictures release clean
+.PHONY: help setup up down chaos lint types test test-quick test-slow test-guarantees test-full soak versions compatibility bench bench-tests deb site pictures release clean
 
 help:
 	@echo 'make up         run a cluster under $(DIR), in the foreground until Ctrl-C'
+	@echo 'make chaos      kill the nodes of a temporary cluster under load for a minute, and check that no write is lost'
 	@echo 'make test       run the linter, the type checker and the quick tests'
 	@echo 'make test-slow  run the slower tests that need no real processes'
 	@echo 'make test-guarantees  test each guarantee on real processes, and test boto3, the AWS CLI and rclone'
@@ -62,6 +63,9 @@ up: $(INSTALLED)
 down: $(INSTALLED)
 	$(BIN)/trilith down "$(DIR)"
 
+chaos: $(INSTALLED)
+	@exec $(BIN)/trilith chaos demo $(ARGS)
+
 lint: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -96,14 +100,14 @@ versions:
 compatibility: setup
 	$(BIN)/python -m tests.compatibility
 
-# With ARGS, this runs `trilith chaos bench`, which compares Trilith with the machine's limits or with a running store.
+# With ARGS, this runs `trilith chaos measure bench`, which compares Trilith with the machine's limits or with a running store.
 bench: setup
 ifeq ($(ARGS),)
 	@.ci/packages bench $(if $(findstring --perf,$(MINIO)),perf) >&2
-	@PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos minio $(MINIO)
+	@PATH="$(CURDIR)/.clients/bin:$$PATH:/usr/sbin" exec $(BIN)/python -P -m chaos measure minio $(MINIO)
 	$(if $(MINIO),,@$(MAKE) --no-print-directory bench-tests)
 else
-	$(BIN)/python -P -m chaos bench $(ARGS)
+	$(BIN)/python -P -m chaos measure bench $(ARGS)
 endif
 
 # Runs one test at a time, and needs an idle machine. Each test prints its measurements.

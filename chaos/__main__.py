@@ -1,30 +1,36 @@
-"""`trilith chaos`: benchmarks, fault injection and simulation."""
+"""`trilith chaos`: fault injection, simulation and benchmarks."""
+
+from collections.abc import Sequence
 
 import click
 
+from api.cli.grammar import CommandGroup
 from chaos import bench_commands, fault_commands, fuzz_commands, sim_commands
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+def _group(name: str, commands: Sequence[click.Command], text: str) -> CommandGroup:
+    return CommandGroup(name, commands=commands, help=text)
+
+
+_GROUPS = (
+    _group("inject", fault_commands.COMMANDS, "Inject faults into real processes under load, and print JSON."),
+    _group("simulate", sim_commands.COMMANDS, "Simulate the product or a part of it in virtual time, with faults."),
+    _group("measure", bench_commands.COMMANDS, "Run benchmarks."),
+)
+
+
+@click.group(
+    cls=CommandGroup,
+    commands=[fault_commands.run_demo, *_GROUPS, fuzz_commands.fuzz],
+    # Scripts for earlier releases omit the group, as in `trilith chaos inject kill`.
+    unlisted={name: command for group in _GROUPS for name, command in group.commands.items()},
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 def main() -> None:
-    """Run benchmarks, inject faults, and simulate the cluster.
+    """Inject faults, simulate the cluster, and run benchmarks.
 
-    \b
-    benchmarks        bench, minio, scaling, stalls, overload, listings, access-checks, encryption, compression,
-                      notifications, copy, coding, edge, disks, repair-time, snapshots, large
-    simulation        whole: the entire product; sim: the metadata; chunks: the data and the steward;
-                      mutants and unguarded test the simulators
-    fault injection   run: all kinds of faults together; kill, pause, net, clock, fsync, disk-full: one kind each;
-                      transfers: transactions and snapshots; ledger: summarizes recorded runs
-    crash recovery    crash-states
-    corrupt input     fuzz requests, documents or frames
-
-    Commands that need a cluster create their own, and stop it at the end.
+    Start with `trilith chaos demo`. Commands that need a cluster create their own, and stop it at the end.
     """
-
-
-for command in (*bench_commands.COMMANDS, *fault_commands.COMMANDS, *sim_commands.COMMANDS, fuzz_commands.fuzz):
-    main.add_command(command)
 
 
 if __name__ == "__main__":

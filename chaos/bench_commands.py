@@ -50,7 +50,7 @@ from chaos.bench.minio.stores import ROLES
 from chaos.bench.minio.workloads import WORKLOADS, compile_go_client
 from chaos.bench.scaling import ScalingBenchmark, ScalingResult
 from chaos.harness.programs import run_program
-from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_sigterm
+from chaos.harness.termination import Terminated, raise_on_first_interrupt, run_until_signal
 from chaos.sim import many_disks, repair_time
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
@@ -58,8 +58,8 @@ from cluster.log import log_only_errors
 from cluster.text import human_bytes
 
 DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
-"""The quantities that `trilith chaos scaling` can vary, each with the heading of the first column in its table of
-results."""
+"""The quantities that `trilith chaos measure scaling` can vary, each with the heading of the first column in its table
+of results."""
 
 _POSITIVE_INT = click.IntRange(min=1)
 _POSITIVE_SECONDS = click.FloatRange(min=0, min_open=True)
@@ -886,7 +886,7 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
 
     try:
         with unwrap_interrupt():
-            found = trio.run(run_until_sigterm, run_all)
+            found = trio.run(run_until_signal, run_all)
     except Terminated:
         raise click.Abort from None
     for one in found:

@@ -6,6 +6,8 @@ member on the file states that a crash could leave.
 """
 
 import functools
+import math
+import os
 import secrets
 import shutil
 import sys
@@ -18,13 +20,13 @@ import click
 import msgspec
 import trio
 
-from api.client.terminal import print_json, print_message, unwrap_interrupt
+from api.client.terminal import print_json, print_message, print_result, unwrap_interrupt
 from chaos.combined import run as combined
 from chaos.crash.search import StraceRecording, check_crash_states
-from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
+from chaos.faults import clocks, demo, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import SyscallFault
 from chaos.faults.harness import RunLength, RunOptions
-from chaos.harness.termination import Terminated, run_until_sigterm
+from chaos.harness.termination import Terminated, run_until_signal
 from chaos.load import run_log
 from chaos.load.run_log import RunResult
 from cluster.log import log_only_errors
@@ -113,20 +115,18 @@ def _add_run_length_options(count_option: str) -> Callable[[FaultInjector], Faul
     return add_options
 
 
-def _inject_faults_and_print_result(
-    what: str, file: Path | None, inject: Callable[[Path], Awaitable[RunResult]]
-) -> None:
-    """Run `inject` in a new temporary folder, print the result, and exit with 1 if there was a violation.
+def _run_in_temporary_folder[T](what: str, inject: Callable[[Path], Awaitable[T]], passed: Callable[[T], bool]) -> T:
+    """Run `inject` in a new temporary folder, and return its result. The folder is kept only after a failure.
 
-    Raises click.Abort on SIGTERM.
+    Raises click.Abort on Ctrl-C, SIGTERM or SIGHUP.
     """
     log_only_errors()  # hides log warnings, which the injected faults would cause
     folder = Path(tempfile.mkdtemp(prefix=f"trilith-{what}-"))
     keep = True
     try:
         with unwrap_interrupt():
-            run = trio.run(run_until_sigterm, functools.partial(inject, folder / "c"))
-        keep = bool(run.violations or run.lost)
+            result = trio.run(run_until_signal, functools.partial(inject, folder / "c"))
+        keep = not passed(result)
     except Terminated:
         keep = False
         raise click.Abort from None
@@ -138,11 +138,51 @@ def _inject_faults_and_print_result(
             print_message(f"the cluster's folder is kept for inspection: {folder}")
         else:
             shutil.rmtree(folder)
+    return result
+
+
+def _inject_faults_and_print_result(
+    what: str, file: Path | None, inject: Callable[[Path], Awaitable[RunResult]]
+) -> None:
+    """Run `inject` in a new temporary folder, print the result, and exit with 1 if there was a violation."""
+
+    def passed(run: RunResult) -> bool:
+        return not (run.violations or run.lost)
+
+    run = _run_in_temporary_folder(what, inject, passed)
     if file is not None:
         run_log.append_run(file, run)
     print_json(run)
     print_message(run_log.format_summary(run_log.summarize_runs([run])[0]))
-    sys.exit(1 if keep else 0)
+    sys.exit(0 if passed(run) else 1)
+
+
+@click.command("demo")
+@click.option(
+    "--minutes",
+    type=click.FloatRange(0, 10),
+    default=1.0,
+    show_default=True,
+    help="How long to kill processes. Each kind of process is killed at least once.",
+)
+@click.option("--seed", type=int, help="Random seed for the workload and the kills (default: a random seed).")
+def run_demo(minutes: float, seed: int | None) -> None:
+    """Kill nodes under load for a minute, and show whether a write was lost.
+
+    Starts a temporary cluster on free ports, and kills the leader, another member, a chunk daemon, an API process and
+    all of them together. Then reads back every acknowledged write, and checks that the history is linearizable. Exits
+    with 1 if a check fails. For scripts, `trilith chaos inject kill each` prints JSON.
+    """
+    if math.isnan(minutes):
+        raise click.BadParameter("nan is not a number of minutes", param_hint="--minutes")
+    # These variables describe the user's own cluster, such as its endpoint or its file for `trilith apply`.
+    for name in [name for name in os.environ if name.startswith("TRILITH_")]:
+        del os.environ[name]
+    drawn = secrets.randbits(32) if seed is None else seed
+    inject = functools.partial(demo.run, minutes=minutes, seed=drawn, say=print_result)
+    result = _run_in_temporary_folder("demo", inject, lambda result: result.passed)
+    print_result(f"\n{demo.format_verdict(result)}")
+    sys.exit(0 if result.passed else 1)
 
 
 def _parse_seconds_list(_context: click.Context, _option: click.Parameter, text: str) -> tuple[float, ...]:

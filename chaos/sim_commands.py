@@ -35,7 +35,7 @@ from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
 
 DEFAULT_SEED_COUNT = 200
-"""The default number of seeds that `trilith chaos sim` runs."""
+"""The default number of seeds that `trilith chaos simulate sim` runs."""
 
 
 _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
@@ -308,7 +308,7 @@ voters = _make_simulation_command(
     "--mutant",
     default="",
     metavar="NAME",
-    help="Insert this deliberate bug, one of those that `trilith chaos mutants` tests.",
+    help="Insert this deliberate bug, one of those that `trilith chaos simulate mutants` tests.",
 )
 @click.option("--trace", is_flag=True, help="Print all faults, and the output of all processes.")
 @click.option("--coverage", is_flag=True, help="Print the line coverage of the product's code.")
@@ -340,7 +340,7 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
     except KeyError as error:
         names = "; ".join(one.name for one in search.mutants_by_name([]) if one.simulate.__module__.endswith(".whole"))
         raise click.UsageError(
-            f"there is no mutant {error}; the mutants for `trilith chaos whole` are: {names}"
+            f"there is no mutant {error}; the mutants for `trilith chaos simulate whole` are: {names}"
         ) from error
     tallies, executed = [], defaultdict[str, set[int]](set)
     requests = (simulate_whole.SeedRequest(one, **options) for one in range(first, last + 1))

@@ -28,6 +28,7 @@ SLOW_FILES = frozenset(Path(__file__).with_name("slow_files.txt").read_text().sp
 """All tests of these files count as marked `slow`, so `make test` does not even import them."""
 
 _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "test_prometheus", "test_site"))
+_FAULTS = ("tests/probe/test_chaos.py", "tests/probe/test_make_chaos.py")
 
 
 def part_of(test_id, markers):
@@ -45,7 +46,7 @@ def part_of(test_id, markers):
     if "clients" in markers:
         return "tools" if test_id.startswith(_TOOLS) else "clients"
     if "long" in markers and "probe" in markers:
-        return "faults" if test_id.startswith("tests/probe/test_chaos.py") else "long"
+        return "faults" if test_id.startswith(_FAULTS) else "long"
     if "long" in markers:
         return "models"
     if "probe" in markers:

@@ -1,4 +1,4 @@
-"""A plugin that runs each test with the marker `simulated` on a host of `trilith chaos whole`.
+"""A plugin that runs each test with the marker `simulated` on a host of `trilith chaos simulate whole`.
 
 Such a test is written as if for real processes. Its processes, threads, sockets and waits follow a seed, so the speed
 of the machine has no effect. The test may have parameters that fit into JSON, `tmp_path`, and the fixtures of its

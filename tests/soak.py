@@ -1,9 +1,9 @@
 """Runs `make soak`: searches for new faults until its time is over, and prints a command that repeats each failure.
 
-Two searches run side by side. One takes fresh seeds of `trilith chaos whole`. The other runs the part `soak` in rounds,
-each with a fresh seed and in another order: whole sweeps, searches for mutants, and all tests that draw from the seed.
-A test or a seed that is still running at the end counts for nothing. The rounds have no workers of xdist, which would
-be killed before the fixtures of such a test have stopped its cluster.
+Two searches run side by side. One takes fresh seeds of `trilith chaos simulate whole`. The other runs the part `soak`
+in rounds, each with a fresh seed and in another order: whole sweeps, searches for mutants, and all tests that draw from
+the seed. A test or a seed that is still running at the end counts for nothing. The rounds have no workers of xdist,
+which would be killed before the fixtures of such a test have stopped its cluster.
 
 `test-results/soaks.jsonl` in the git folder has a line for each soak, so the hours add up across commits.
 """

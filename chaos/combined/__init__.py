@@ -1,1 +1,1 @@
-"""`trilith chaos run`: injects faults of all kinds at the same time."""
+"""`trilith chaos inject run`: injects faults of all kinds at the same time."""

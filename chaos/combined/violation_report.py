@@ -33,7 +33,7 @@ def write_violation_report(folder: Path, site: ClusterUnderTest, began: float) -
     faults = f" --faults {run.target}" if run.command == "run" else ""
     violations = plural(len(run.violations), "violation")
     lines = [
-        f"trilith chaos {run.command} --seed {run.seed}{faults}  (commit {run.commit or 'unknown'}, {run.date})",
+        f"trilith chaos inject {run.command} --seed {run.seed}{faults}  (commit {run.commit or 'unknown'}, {run.date})",
         f"{violations}, {plural(run.lost, 'lost write')}. Times are seconds since the first fault.",
         "",
         *(f"* {text[:300]}" for text in history.violations[:VIOLATIONS_MAX]),

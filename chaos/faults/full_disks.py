@@ -35,7 +35,7 @@ from api.client.terminal import unwrap_interrupt
 from chaos.faults.harness import Harness, RunLength, run_fault_rounds, running_harness
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.processes import ClusterProcesses
-from chaos.harness.termination import Terminated, run_until_sigterm
+from chaos.harness.termination import Terminated, run_until_signal
 from chaos.load.run_log import RunResult
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.identity import operator_identity
@@ -376,7 +376,7 @@ def main() -> None:
     try:
         with unwrap_interrupt():
             run = trio.run(
-                run_until_sigterm,
+                run_until_signal,
                 partial(_inject_faults_and_unmount, roles, disks, target, extent, int(seed), int(clients)),
             )
     except (Terminated, KeyboardInterrupt):

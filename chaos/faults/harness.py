@@ -45,15 +45,16 @@ _DIRECT_CLIENT = -2  # the client number that the history uses for reads sent di
 @dataclass(frozen=True)
 class RunLength:
     """The length of a run: a number of faults or of minutes, whichever is reached first. At least one of the two is
-    set."""
+    set. `minutes` do not end a run before it has had `faults_min` faults."""
 
     faults: int | None = None
     minutes: float | None = None
+    faults_min: int = 0
 
     def is_reached(self, faults: int, seconds: float) -> bool:
         """Return whether a run with this many faults and elapsed seconds has reached one of its limits."""
         return (self.faults is not None and faults >= self.faults) or (
-            self.minutes is not None and seconds >= self.minutes * 60
+            self.minutes is not None and seconds >= self.minutes * 60 and faults >= self.faults_min
         )
 
 

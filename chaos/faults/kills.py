@@ -4,9 +4,10 @@ After each kill, the run measures the time until writes are acknowledged again, 
 restarted. A kill counts only if the process was running and, for the leader, if it caused an election.
 """
 
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Unpack
+from typing import NamedTuple, Unpack
 
 import trio
 
@@ -17,7 +18,32 @@ from chaos.load.run_log import SILENCE_SAMPLE, RunResult
 KINDS = ("leader", "follower", "chunkd", "api", "all")
 
 TARGETS = (*KINDS, "each")
-"""The valid targets of `trilith chaos kill`. The target `each` rotates through all the other targets."""
+"""The valid targets of `trilith chaos inject kill`. The target `each` rotates through all the other targets."""
+
+
+class Killed(NamedTuple):
+    """The processes `victims` have received SIGKILL. `kind` is one of `KINDS`."""
+
+    kind: str
+    victims: list[str]
+
+
+class WritesResumed(NamedTuple):
+    """A write that began after the kill was acknowledged, `silence_s` after the kill."""
+
+    silence_s: float
+
+
+class Recovered(NamedTuple):
+    """The victims of the kill `number` (from 0) were restarted, and all members follow `leader`."""
+
+    number: int
+    victims: list[str]
+    silence_s: float
+    leader: str
+
+
+type KillEvent = Killed | WritesResumed | Recovered
 
 
 async def run(
@@ -30,21 +56,33 @@ async def run(
     """
     large = target not in ("leader", "follower") if large is None else large
     async with running_harness(LocalCluster(folder), "kill", target, large=large, **options) as harness:
-        return await run_fault_rounds(harness, extent, partial(_inject_kill, harness))
+
+        def report(event: KillEvent) -> None:
+            if isinstance(event, Recovered):
+                victims = ", ".join(event.victims)
+                harness.say(f"{event.number + 1}: killed {victims}; writes resumed after {event.silence_s:.2f} s")
+
+        return await run_fault_rounds(harness, extent, partial(inject_kill, harness, report))
 
 
-async def _inject_kill(harness: Harness[LocalCluster], number: int) -> float | None:
+async def inject_kill(harness: Harness[LocalCluster], report: Callable[[KillEvent], None], number: int) -> float | None:
+    """Inject the kill with this number, and pass each of its events to `report`. `InjectRound` describes the result."""
     leader, target = await harness.sleep_and_get_leader(0.3, 1.5), harness.run.target
     nth, kind = divmod(number, len(KINDS)) if target == "each" else (number, KINDS.index(target))
     victims = harness.choose_nodes_for_fault(KINDS[kind], leader.name, nth)
     async with harness.killing_processes(victims) as is_hit:
         killed = trio.current_time()
+        if is_hit:
+            report(Killed(KINDS[kind], victims))
         silence = await harness.wait_for_writes_to_resume(killed)
+        if is_hit:
+            report(WritesResumed(silence))
     await harness.wait_for_cluster_recovery()
-    terms = await harness.count_new_raft_terms(leader)
+    successor = await harness.members.wait_for_leader()
+    terms = successor.term - leader.term
     if not is_hit or (leader.name in victims and terms == 0):
         return None
     harness.run.add_sample(SILENCE_SAMPLE, silence)
     harness.run.add_sample("terms", terms)
-    harness.say(f"{number + 1}: killed {', '.join(victims)}; writes resumed after {silence:.2f} s")
+    report(Recovered(number, victims, silence, successor.name))
     return killed

@@ -52,7 +52,7 @@ class LocalCluster:
         try:
             self.up()
         except KeyboardInterrupt:
-            self.run_command("down", str(self.folder), check=False)
+            self.down(check=False)
             raise
         return self
 
@@ -63,14 +63,15 @@ class LocalCluster:
     async def running(self) -> AsyncIterator[None]:
         """Start the cluster and stop it when the context exits. This is the async form of the context manager.
 
-        The cluster is always stopped, even if it never became ready.
+        The cluster is always stopped, even if it never became ready. The commands that start and stop it run in their
+        own sessions, so that Ctrl-C cannot interrupt them and leave processes behind.
         """
         try:
-            await trio.to_thread.run_sync(self.up)
+            await trio.to_thread.run_sync(partial(self.up, start_new_session=True))
             yield
         except BaseException:
             with trio.CancelScope(shield=True):
-                await trio.to_thread.run_sync(partial(self.run_command, "down", str(self.folder), check=False))
+                await trio.to_thread.run_sync(partial(self.down, check=False))
             raise
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self.down)
@@ -83,20 +84,22 @@ class LocalCluster:
         # The command runs only Trilith itself, so its arguments are trusted.
         return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603
 
-    def up(self) -> None:
+    def up(self, *, start_new_session: bool = False) -> None:
         """Start or restart the cluster with its original options, and wait until it serves requests.
 
         Succeeds even if some nodes failed to start.
         """
         line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
-        done = self.run_command(*line, check=False, env=os.environ | NO_USER_STATE_ENV)
+        done = self.run_command(
+            *line, check=False, env=os.environ | NO_USER_STATE_ENV, start_new_session=start_new_session
+        )
         if done.returncode not in (CommandExit.OK, CommandExit.INCOMPLETE):
-            self.run_command("down", str(self.folder), check=False)  # the cluster may still be starting
+            self.down(check=False)  # the cluster may still be starting
             raise RuntimeError(f"the cluster did not start: {done.stderr}{self.log_tails()}")
 
-    def down(self) -> None:
+    def down(self, *, check: bool = True) -> None:
         """Stop the cluster gracefully."""
-        self.run_command("down", str(self.folder))
+        self.run_command("down", str(self.folder), check=check, start_new_session=True)
 
     @property
     def config(self) -> Config:

@@ -1,4 +1,4 @@
-"""Handles SIGTERM gracefully by cancelling the run, so that the run can stop the processes that it started."""
+"""Handles signals to stop by cancelling the run, so that the run can stop the processes that it started."""
 
 import signal
 from collections.abc import Awaitable, Callable, Iterator
@@ -6,25 +6,38 @@ from contextlib import contextmanager
 
 import trio
 
+_STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
 
 class Terminated(Exception):
-    """Raised if this process receives SIGTERM before the run has finished."""
+    """Raised if this process receives a signal to stop before the run has finished."""
 
 
-async def run_until_sigterm[T](task: Callable[[], Awaitable[T]]) -> T:
-    """Run `task` and return its result. On SIGTERM, cancel it and raise Terminated."""
+async def run_until_signal[T](task: Callable[[], Awaitable[T]]) -> T:
+    """Run `task` and return its result. On Ctrl-C, SIGTERM or SIGHUP, cancel it and raise Terminated.
 
-    async def cancel_on_sigterm() -> None:
-        with trio.open_signal_receiver(signal.SIGTERM) as signals:
-            async for _ in signals:
-                nursery.cancel_scope.cancel()
+    Additional signals do not disturb the task's cleanup. A signal that is ignored, as under `nohup`, stays ignored.
+    """
+    running = trio.CancelScope()
+    numbers = [number for number in _STOP_SIGNALS if number == signal.SIGTERM or not _is_ignored(number)]
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(cancel_on_sigterm)
-        result = await task()
-        nursery.cancel_scope.cancel()
-        return result
-    raise Terminated
+    async def cancel_on_signal() -> None:
+        async for _ in signals:
+            running.cancel()
+
+    with trio.open_signal_receiver(*numbers) as signals:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_on_signal)
+            with running:
+                result = await task()
+            nursery.cancel_scope.cancel()
+    if running.cancelled_caught:
+        raise Terminated
+    return result
+
+
+def _is_ignored(number: signal.Signals) -> bool:
+    return signal.getsignal(number) == signal.SIG_IGN
 
 
 @contextmanager

@@ -50,6 +50,11 @@ class History:
         self.operations.setdefault(key, []).append(operation)
         return operation
 
+    def acknowledged_writes(self) -> list[Operation]:
+        """Return the puts and deletes that the store has acknowledged."""
+        every = (operation for operations in self.operations.values() for operation in operations)
+        return [operation for operation in every if operation.kind in ("put", "delete") and operation.end is not None]
+
     def discard_operation(self, operation: Operation) -> None:
         """Remove an operation that certainly had no effect and returned nothing."""
         self.operations[operation.key].remove(operation)

@@ -82,6 +82,8 @@ class ClientLoad:
         self.history = History()
         self.progress = WriteTimeline()
         self.bucket = bucket
+        self.version_ids: dict[Operation, str] = {}
+        """The version id of each write that the REST API has acknowledged in a versioned bucket."""
         self._accesses = accesses
         self._clients = clients
         self._mix = mix
@@ -93,7 +95,7 @@ class ClientLoad:
         self._groups: dict[str, list[str]] = {}
         self._keys = [self._new_key() for _ in range(keys)]
         self._used: dict[str, int] = {}
-        self._contents = ContentRegistry()
+        self.contents = ContentRegistry()
         # Maps each key to the ETag that a client saw last, and to the number that identifies this content in the key's
         # history.
         self._last_seen: dict[str, tuple[str, int]] = {}
@@ -157,10 +159,10 @@ class ClientLoad:
         return size if self._large else min(size, 65536)
 
     async def _put(self, connection: Connection, key: str, client: int, kind: str) -> None:
-        body = self._contents.new_body(key, self._random_size())
+        body = self.contents.new_body(key, self._random_size())
         data = body.generate_bytes()
         etag = _md5(data).hex()
-        value = self._contents.add(key, etag, body)
+        value = self.contents.add(key, etag, body)
         expected, headers = None, ""
         if kind == "create":
             expected, headers = ABSENT, "If-None-Match: *\r\n"
@@ -187,7 +189,7 @@ class ClientLoad:
         if source == key or source not in self._last_seen:
             return
         etag, expected = self._last_seen[source]
-        value = self._contents.register_copied_body(key, etag)
+        value = self.contents.register_copied_body(key, etag)
         now = trio.current_time()
         read = self.history.begin_operation("get", source, expected, now, client)
         write = self.history.begin_operation("put", key, value, now, client)
@@ -212,7 +214,7 @@ class ClientLoad:
         collection."""
         began = trio.current_time()
         size = self._random.randint(0, PARTS_MAX - 1) * PART_BYTES + self._random.randint(1, PART_BYTES)
-        body = self._contents.new_body(key, size)
+        body = self.contents.new_body(key, size)
         data = body.generate_bytes()
         pieces = [data[first : first + PART_BYTES] for first in range(0, len(data), PART_BYTES)]
         digests = [_md5(piece) for piece in pieces]
@@ -228,7 +230,7 @@ class ClientLoad:
                 return
         if trio.current_time() > began + UPLOAD_S_MAX:  # the cluster may abort such an old upload as abandoned
             return
-        value = self._contents.add(key, etag, body)
+        value = self.contents.add(key, etag, body)
         operation = self.history.begin_operation("put", key, value, trio.current_time(), client)
         path, parts = self._dialect.completion_request(key, upload_id, digests)
         response = await self._send(connection, "POST parts", "POST", path, parts, operation=operation)
@@ -242,6 +244,8 @@ class ClientLoad:
         if response.status < 300:
             operation.end = trio.current_time()
             self.progress.record_write(operation.begin, operation.end)
+            if version_id := response.headers.get("x-version-id"):
+                self.version_ids[operation] = version_id
             return True
         if self._dialect.is_precondition_failed(response) and operation.expected is not None:
             operation.kind, operation.end = "refused", trio.current_time()
@@ -306,7 +310,7 @@ class ClientLoad:
             etag = response.headers.get("etag", "").strip('"')
             if self._record_read_result(operation, what, etag):
                 self._last_seen[key] = (etag, operation.value)
-                if invalid := self._contents.describe_content_mismatch(etag, response.body, *(span or ())):
+                if invalid := self.contents.describe_content_mismatch(etag, response.body, *(span or ())):
                     self.history.violations.append(f"{what} {key}: {invalid}")
         else:
             self.history.discard_operation(operation)
@@ -315,7 +319,7 @@ class ClientLoad:
                 self._check_success(response, f"{what} {key}")
 
     async def _get_range(self, connection: Connection, key: str, client: int) -> None:
-        size = self._contents.size(self._last_seen[key][0]) if key in self._last_seen else PART_BYTES
+        size = self.contents.size(self._last_seen[key][0]) if key in self._last_seen else PART_BYTES
         first = self._random.randrange(size)
         await self._get(connection, key, client, (first, self._random.randint(first, size)))
 
@@ -372,7 +376,7 @@ class ClientLoad:
 
         If that ETag was never written to the key, records a violation and returns False.
         """
-        value = ABSENT if etag is None else self._contents.value_number(operation.key, etag)
+        value = ABSENT if etag is None else self.contents.value_number(operation.key, etag)
         if value is None:
             self.history.discard_operation(operation)
             self.history.violations.append(

@@ -1,4 +1,4 @@
-"""Measures which lines in the product's functions the seeds of `trilith chaos whole` execute."""
+"""Measures which lines in the product's functions the seeds of `trilith chaos simulate whole` execute."""
 
 import inspect
 import sys

@@ -123,7 +123,7 @@ class SeedRequest(msgspec.Struct, frozen=True):
     @property
     def command(self) -> str:
         """The shell command that repeats this seed with a full trace."""
-        words = ["trilith", "chaos", "whole", "--seed", str(self.seed)]
+        words = ["trilith", "chaos", "simulate", "whole", "--seed", str(self.seed)]
         words += ["--seconds", str(self.seconds)] * (self.seconds != FAULTS_S)
         words += [f"--with={name}" for name in self.choices]
         return shlex.join([*words, *["--mutant", self.mutant] * bool(self.mutant), "--trace"])

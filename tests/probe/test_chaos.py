@@ -1,7 +1,7 @@
 """Fault injection on real processes: paused processes, bad networks, wrong clocks.
 
 Each preset has a short check here, and `kill` has its own in `test_faults.py`. The soak tries every target with the
-default timings and the full load. The search through many faults is the job of `trilith chaos whole`.
+default timings and the full load. The search through many faults is the job of `trilith chaos simulate whole`.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""`trilith chaos bench --against`: every workload runs on both stores, and leaves nothing there."""
+"""`trilith chaos measure bench --against`: every workload runs on both stores, and leaves nothing there."""
 
 from pathlib import Path
 

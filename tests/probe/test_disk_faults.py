@@ -1,5 +1,5 @@
-"""Failing and full disks of members under load (short runs of `trilith chaos fsync` and `trilith chaos disk-full`), and
-the report of a member with wrong rows."""
+"""Failing and full disks of members under load (short runs of `trilith chaos inject fsync` and `trilith chaos inject
+disk-full`), and the report of a member with wrong rows."""
 
 import os
 import shutil

@@ -1,4 +1,4 @@
-"""Faults at moments that only the simulator can choose. Seeds of `trilith chaos whole` have found each of them."""
+"""Faults at moments that only the simulator can choose. Seeds of `trilith chaos simulate whole` have found them all."""
 
 import signal
 import time

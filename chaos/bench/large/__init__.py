@@ -1,1 +1,1 @@
-"""`trilith chaos large`: measures maintenance tasks in a cluster whose database is much larger than its memory."""
+"""`trilith chaos measure large`: times maintenance tasks in a cluster whose database is much larger than its memory."""

@@ -1,5 +1,5 @@
-"""Runs the steps of `trilith chaos large` on one cluster. Each result is saved in the cluster's folder, so that an
-interrupted run can be resumed."""
+"""Runs the steps of `trilith chaos measure large` on one cluster. Each result is saved in the cluster's folder, so that
+an interrupted run can be resumed."""
 
 import shutil
 from collections.abc import Callable, Collection

@@ -1,4 +1,4 @@
-"""The running cluster of `trilith chaos large`, and the clients that write to it and check it."""
+"""The running cluster of `trilith chaos measure large`, and the clients that write to it and check it."""
 
 import os
 import sys
@@ -59,7 +59,7 @@ def _has_cluster_started(status: dict[str, Any]) -> bool:
 
 
 class LargeCluster:
-    """The running cluster of `trilith chaos large`.
+    """The running cluster of `trilith chaos measure large`.
 
     Each member has its own cgroup, and the `trilith` commands share another. The steward is started only when a step
     needs it, because it begins with a replica scan whose cost would be attributed to the other steps.

@@ -1,4 +1,4 @@
-"""The maintenance tasks that `trilith chaos large` measures.
+"""The maintenance tasks that `trilith chaos measure large` measures.
 
 Each step starts a task, waits until it finishes, and returns the number of objects that it processed. An interrupted
 step can be run again.

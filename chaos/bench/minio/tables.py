@@ -1,4 +1,4 @@
-"""Defines and runs the benchmark comparisons of `trilith chaos minio`. Each comparison is printed as one table.
+"""Defines and runs the benchmark comparisons of `trilith chaos measure minio`. Each comparison is printed as one table.
 
 All object stores in a comparison keep running throughout, and receive load one after the other in each round.
 """

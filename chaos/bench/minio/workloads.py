@@ -1,4 +1,4 @@
-"""Defines the workloads of `trilith chaos minio`, and measures them with the Go program in `client/`."""
+"""Defines the workloads of `trilith chaos measure minio`, and measures them with the Go program in `client/`."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""`trilith chaos encryption` and `compression` measure each workload with each mode."""
+"""`trilith chaos measure encryption` and `compression` measure each workload with each mode."""
 
 import json
 

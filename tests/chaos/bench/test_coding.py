@@ -1,4 +1,4 @@
-"""`trilith chaos coding` measures each workload with each scheme."""
+"""`trilith chaos measure coding` measures each workload with each scheme."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""`trilith chaos distance` downloads through delayed links."""
+"""`trilith chaos measure distance` downloads through delayed links."""
 
 import json
 from pathlib import Path

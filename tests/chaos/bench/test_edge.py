@@ -1,4 +1,4 @@
-"""`trilith chaos edge` runs origin, edge and nginx behind a limited link."""
+"""`trilith chaos measure edge` runs origin, edge and nginx behind a limited link."""
 
 import shutil
 

@@ -1,4 +1,4 @@
-"""`trilith chaos large` builds objects that are like stored ones, and continues an interrupted run."""
+"""`trilith chaos measure large` builds objects that are like stored ones, and continues an interrupted run."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""`trilith chaos overwrites` tells sizes that grow from sizes that level off."""
+"""`trilith chaos measure overwrites` tells sizes that grow from sizes that level off."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""`trilith chaos saturation` commits each of its workloads on real members."""
+"""`trilith chaos measure saturation` commits each of its workloads on real members."""
 
 import pytest
 

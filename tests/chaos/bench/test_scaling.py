@@ -1,4 +1,4 @@
-"""`trilith chaos scaling`, and the keys that it loads without Raft."""
+"""`trilith chaos measure scaling`, and the keys that it loads without Raft."""
 
 import json
 import shutil

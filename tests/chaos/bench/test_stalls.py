@@ -1,4 +1,4 @@
-"""`trilith chaos stalls`: which requests count, and that each kind of work is done under load."""
+"""`trilith chaos measure stalls`: which requests count, and that each kind of work is done under load."""
 
 import json
 from pathlib import Path

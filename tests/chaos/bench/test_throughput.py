@@ -1,4 +1,4 @@
-"""The timed loop, the content of objects, and `trilith chaos bench` without another store."""
+"""The timed loop, the content of objects, and `trilith chaos measure bench` without another store."""
 
 from functools import partial
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""`trilith chaos upkeep` measures each of its phases."""
+"""`trilith chaos measure upkeep` measures each of its phases."""
 
 import json
 

@@ -62,7 +62,11 @@ def test_the_kept_files_have_the_command_the_violations_and_all_operations(tmp_p
     )
     violation_report.write_violation_report(tmp_path, site, 100.0)
     text = (tmp_path / violation_report.ACCOUNT_FILE).read_text()
-    for part in ("trilith chaos run --seed 5 --faults kill,rot", "* GET k: wrong bytes", "client 7: get returned 1"):
+    for part in (
+        "trilith chaos inject run --seed 5 --faults kill,rot",
+        "* GET k: wrong bytes",
+        "client 7: get returned 1",
+    ):
         assert part in text
     record = msgspec.json.decode((tmp_path / violation_report.HISTORY_FILE).read_bytes())
     assert (len(record["operations"]["k"]), record["faults"][0]["what"]) == (6, "meta-1")

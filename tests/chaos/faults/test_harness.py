@@ -11,6 +11,8 @@ def test_a_run_ends_at_its_number_of_faults_or_minutes_whichever_is_first() -> N
     assert not RunLength(minutes=2).is_reached(1000, 119)
     assert RunLength(3, 2).is_reached(3, 1)
     assert RunLength(3, 2).is_reached(1, 121)
+    assert not RunLength(minutes=2, faults_min=5).is_reached(4, 121)
+    assert RunLength(minutes=2, faults_min=5).is_reached(5, 121)
 
 
 async def test_a_missed_fault_is_repeated_and_a_skipped_one_is_not_counted() -> None:

@@ -1,4 +1,4 @@
-"""`trilith chaos disks`, and how processes follow many daemons without polling all of them all the time."""
+"""`trilith chaos measure disks`, and how processes follow many daemons without polling all of them all the time."""
 
 import json
 

@@ -99,7 +99,7 @@ def test_the_command_unguarded_has_its_previous_name_as_a_hidden_alias() -> None
     now, before = (CliRunner().invoke(main, [name, "--seeds", "0-0"], catch_exceptions=False) for name in names)
     assert now.output == before.output
     assert "linearizable reads" in now.output
-    listed = CliRunner().invoke(main, ["--help"]).output
+    listed = CliRunner().invoke(main, ["simulate", "--help"]).output
     assert "\n  unguarded " in listed
     assert "\n  bare " not in listed
 

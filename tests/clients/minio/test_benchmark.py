@@ -1,4 +1,4 @@
-"""`trilith chaos minio` measures both stores, reports what fails, and leaves nothing behind."""
+"""`trilith chaos measure minio` measures both stores, reports what fails, and leaves nothing behind."""
 
 import os
 import signal
