@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from api.cli.encryption_preserver import EncryptionPreserver
+from api.cli.objects.chunks import show_chunks
 from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import (
     SelectedCluster,
@@ -435,11 +436,22 @@ def rm(name: str, recursive: bool, version: str | None, bypass: bool, cluster: S
 
 @click.command()
 @click.argument("name", shell_complete=complete_object_name)
+@click.option("--chunks", is_flag=True, help="Verify the object's replicas, and show the disk, file and state of each.")
 @version_option()
 @encryption_options()
 @uses_object_port
-def stat(name: str, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool) -> None:
-    """Show the metadata of BUCKET/KEY, or of BUCKET."""
+def stat(
+    name: str, chunks: bool, version: str | None, encryption: dict[str, str], cluster: SelectedCluster, as_json: bool
+) -> None:
+    """Show the metadata of BUCKET/KEY, or of BUCKET.
+
+    Only an administrator may use --chunks. The exit code is then 8 if a replica is corrupt or missing, and 5 if a
+    replica could not be verified.
+    """
+    if chunks:
+        with cluster.client() as client:
+            show_chunks(client, names.parse_name_with_key(name, version), as_json=as_json)
+        return
     with Client(access_with_encryption_and_storage_class(cluster, encryption)) as client:
         metadata = objects.stat(
             client, names.parse_name(name) if version is None else names.parse_name_with_key(name, version)

@@ -27,6 +27,7 @@ from api.core.data.direct_download import DirectDownload
 from api.core.data.download import Download, Fetch
 from api.core.data.frame_sink import DecompressingSink
 from api.core.data.frames import FrameReader
+from api.core.data.inspection import ChunkInspector
 from api.core.data.locations import ChunkLocator, Location
 from api.core.data.nodes import Nodes
 from api.core.data.pipe import pipe_from_bytes
@@ -76,6 +77,7 @@ class Reader:
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
         self.read_notifier = VerifyAfterReadNotifier(nodes, config.timings)
         self.readability = ReadabilityChecker(nodes, meta, config.limits.inline_bytes)
+        self.inspector = ChunkInspector(nodes, meta, config.timings)
         self._nodes = nodes
         self._meta = meta
         self._buffers = buffers

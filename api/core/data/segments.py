@@ -70,12 +70,12 @@ def segments_of_range(body: Parts, start: int, stop: int) -> list[Segment]:
     for part in body.parts:
         if at >= stop:
             break
-        found += _part_segments(part.chunks, part.scheme, start - at, stop - at)
+        found += part_segments(part.chunks, part.scheme, start - at, stop - at)
         at += part.size
     return found
 
 
-def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop: int) -> list[Segment]:
+def part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop: int) -> list[Segment]:
     """Return the chunk segments of one part that overlap the bytes [start, stop), in order."""
     found: list[Segment] = []
     at = 0
@@ -257,7 +257,7 @@ class SegmentPages:
             self.decryption.load_part_key(at - todo.start, todo.number, todo.size, part.chunks, part.head.seal)
             at += todo.stop - todo.start
             assert part.head.size == todo.size, "a part of a completed object has changed"
-            found += _part_segments(part.chunks, part.head.scheme, todo.start, todo.stop)
+            found += part_segments(part.chunks, part.head.scheme, todo.start, todo.stop)
             count += 1
         del self._todo[:count]
         if not count:

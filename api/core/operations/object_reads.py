@@ -9,6 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from api.core.access.call import Call
+from api.core.data.inspection_schema import ChunkPage
 from api.core.data.pipe import pipe_from_bytes
 from api.core.data.reader import Reader
 from api.core.data.segments import object_gone_error
@@ -140,6 +141,13 @@ class ObjectReads:
         which = VersionSelector(None if found.version.null else found.version.revision)
         name = ObjectName(found.alias or found.bucket.name, key, which)
         return any(await self._reader.readability.check_which_objects_unreadable([name], call.deadline))
+
+    async def inspect_chunks(self, found: ObjectFound, cursor: str, limit: int, call: Call) -> ChunkPage:
+        """Return a page of a version's chunks with their verified replicas. The caller must be an administrator.
+
+        Raises the errors of `ChunkInspector.inspect`.
+        """
+        return await self._reader.inspector.inspect(found.version, found.bucket.space, cursor, limit, call.deadline)
 
     def open_content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
         """Return a byte range of a version: as bytes if the data is inline in the metadata, otherwise as a stream that

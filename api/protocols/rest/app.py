@@ -15,6 +15,7 @@ from api.protocols.rest import (
     access,
     bucket_snapshots,
     buckets,
+    chunks,
     encryption,
     feeds,
     inventory,
@@ -41,7 +42,7 @@ from api.runtime.openapi.blueprint import openapi_blueprint, requested_operation
 from cluster.errors import Refused, TrilithError
 
 _SUBJECTS_BY_TAG = {
-    "objects": (objects, listings, search, locks, transactions),
+    "objects": (objects, listings, search, locks, chunks, transactions),
     "uploads": (uploads,),
     "buckets": (buckets, access, links, quotas, encryption, lifecycle, replication, websites, feeds, inventory),
     "snapshots": (bucket_snapshots,),

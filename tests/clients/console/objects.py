@@ -54,6 +54,9 @@ def upload_and_look(visitor: Visitor, folder: Path) -> None:
     page.wait_for_timeout(500)
     assert image.evaluate("(image) => image.decode().then(() => image.naturalWidth)") == 40
     assert page.get_by_text("cache-control").count() == 0
+    visitor.press("Show and verify the chunks")
+    visitor.see("stored inline in the metadata")
+    visitor.finish("Chunks", "Close")
     visitor.finish("cat.png", "Close")
 
     visitor.press(HOSTILE, "link")

@@ -1,13 +1,14 @@
 // The details panel of an object: preview, metadata, tags, lock, versions and actions.
 
 import { html, useState } from "../../vendor/preact.js";
-import { ApiError, SSE_C_MESSAGE, bucketPath, callApi, copyHeaders, download, getReadableMetadata, objectPath, queryString } from "../../parts/api.js";
+import { ApiError, SSE_C_MESSAGE, bucketPath, callApi, copyHeaders, download, getReadableMetadata, hasPermission, objectPath, queryString } from "../../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
 import { WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { baseName, formatSize, fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify, notifyError } from "../../parts/notices.js";
 import { Tags } from "../../parts/tags.js";
+import { Chunks } from "./chunks.js";
 import { Deletion } from "./deletion.js";
 import { describeEncryption } from "../encryption.js";
 import { Bypass, ObjectLock } from "../settings/locks.js";
@@ -18,7 +19,8 @@ import { Share } from "./share.js";
 const VERSIONS_MAX = 1000;
 
 
-function Versions({ bucket, objectKey, onChange }) {
+// `onShowChunks` is set only for an administrator.
+function Versions({ bucket, objectKey, onChange, onShowChunks }) {
   const [chosen, setChosen] = useState(null);
   const versions = useLoaded(async (signal) => {
     const path = bucketPath(bucket, `/versions${queryString({ prefix: objectKey, limit: VERSIONS_MAX })}`);
@@ -58,6 +60,7 @@ function Versions({ bucket, objectKey, onChange }) {
                 <small>${entry.delete_marker ? "Deleted" : formatSize(entry.size)}${entry.latest && !entry.delete_marker ? ", current" : ""}</small></span>
               ${!entry.delete_marker && html`
                 ${!entry.latest && html`<button class="quiet" aria-label=${`Restore the version of ${fullTime(entry.created)}`} title="Restore" onClick=${() => restore(entry)}><${Icon} name="restore" /></button>`}
+                ${onShowChunks && html`<button class="quiet" aria-label=${`Show the chunks of the version of ${fullTime(entry.created)}`} title="Show the chunks" onClick=${() => onShowChunks(entry.version_id)}><${Icon} name="disk" /></button>`}
                 <button class="quiet" aria-label=${`Download the version of ${fullTime(entry.created)}`} title="Download" onClick=${() => download(bucket, objectKey, entry.version_id).catch(notifyError)}><${Icon} name="download" /></button>
               `}
               <button class="quiet" aria-label=${`Delete the version of ${fullTime(entry.created)} permanently`} title="Delete permanently" onClick=${() => setChosen(entry)}><${Icon} name="trash" /></button>
@@ -109,6 +112,8 @@ export function ObjectProperties({ about }) {
 // `previous` and `next` are callbacks that open the adjacent objects in the folder, if there are any.
 export function Details({ session, bucket, objectKey, versioned, previous, next, onChange, onClose }) {
   const [dialog, setDialog] = useState(null);
+  const [chunksOf, setChunksOf] = useState(null);
+  const showChunks = hasPermission(session, "RunChecks") && ((version) => setChunksOf({ version }));
   const about = useLoaded(async (signal) => {
     try {
       return await callApi("GET", `${objectPath(bucket, objectKey)}?metadata`, undefined, { signal });
@@ -143,8 +148,10 @@ export function Details({ session, bucket, objectKey, versioned, previous, next,
         <${ObjectProperties} about=${found} />
         <section><h3>Tags</h3><${Tags} bucket=${bucket} objectKey=${objectKey} /></section>
         <${ObjectLock} about=${found} onChange=${about.reload} />
+        ${showChunks && html`<section><h3>Chunks</h3><button class="secondary" onClick=${() => showChunks()}>Show and verify the chunks</button></section>`}
       ` : html`<p class="empty">This object is deleted.</p>`)}<//>
-      ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} />`}
+      ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} onShowChunks=${showChunks} />`}
+      ${chunksOf && html`<${Chunks} bucket=${bucket} objectKey=${objectKey} version=${chunksOf.version} onClose=${() => setChunksOf(null)} />`}
       ${dialog === "share" && html`<${Share} session=${session} bucket=${bucket} name=${objectKey} onClose=${() => setDialog(null)} />`}
       ${dialog === "rename" && html`<${Rename} bucket=${bucket} from=${objectKey} versioned=${versioned} onDone=${onChange} onRenamed=${onClose} onClose=${() => setDialog(null)} />`}
       ${dialog === "delete" && html`
