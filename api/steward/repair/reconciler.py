@@ -130,7 +130,7 @@ class Reconciler:
         self._replicas = ReplicaManager(meta, nodes, timings, self._repair, on_surplus)
         self._is_shared = is_shared
         self._scan_shared = trio.Event()
-        self._tried: dict[bytes, float] = {}
+        self._tried: dict[tuple[bytes, bytes], float] = {}  # when each reported (disk id, chunk id) was last tried
         self._progress = self._new_progress_tracker(0)
         self._lost = LostObjectSearch(self._meta, nodes, self._replicas, 0, self.schedule_check_of_all_chunks)
         self._unanswered: tuple[str, ...] = ()
@@ -296,16 +296,18 @@ class Reconciler:
     async def repair_reported(self) -> int:
         """Repair the chunks whose replicas daemons report as corrupt or missing, and return the number of new replicas.
 
-        A chunk that cannot be repaired is tried again after a while.
+        A replica that is still reported after an attempt is tried again after a while. New damage is repaired
+        immediately, even if the same chunk was just repaired.
         """
         now = trio.current_time()
-        self._tried = {chunk_id: at for chunk_id, at in self._tried.items() if at > now - RETRY_PAUSE_S}
         statuses = [node.status for node in self._nodes.status() if node.status is not None]
-        reported = {replica.chunk_id for status in statuses for replica in (*status.bad, *status.missing)}
-        chunk_ids = sorted(reported.difference(self._tried))
+        reported = {(status.disk_id, one.chunk_id) for status in statuses for one in (*status.bad, *status.missing)}
+        self._tried = {one: at for one, at in self._tried.items() if one in reported and at > now - RETRY_PAUSE_S}
+        untried = reported.difference(self._tried)
+        chunk_ids = sorted({chunk_id for _, chunk_id in untried})
         if not chunk_ids:
             return 0
-        self._tried |= dict.fromkeys(chunk_ids, now)
+        self._tried |= dict.fromkeys(untried, now)
         made = 0
         for batch in batched(chunk_ids, IDS_PER_QUERY_MAX, strict=False):
             work = await self._restore_chunks_by_id(batch)

@@ -37,10 +37,12 @@ from tests.api.steward.local_steward import (
     once,
     replicas,
     rows,
+    settled,
     steward,
     stored,
 )
-from tests.polling import until
+from tests.polling import TIMEOUT_S, until
+from tests.seeded import random_bytes
 
 NEW = Disk(b"an empty disk...", "n1", "z", 1)
 
@@ -444,3 +446,18 @@ async def test_a_shared_count_that_a_later_count_has_overtaken_begins_again(tmp_
         await repair.repair_all(s.epoch)
         assert (await counted(o), {*replicas(o).values()}) == (None, {3})
         nursery.cancel_scope.cancel()
+
+
+async def test_new_damage_to_a_chunk_that_was_just_repaired_needs_no_pause(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(reconciler, "RETRY_PAUSE_S", 3600.0)
+    async with steward(tmp_path) as (o, _):
+        await o.put("k", random_bytes(DATA_BYTES))
+        await settled(o)
+        [chunk_id] = (await o.find("k")).holders
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        for number in (0, 1, 1):
+            o.disks.flip(number, chunk_id, 0)
+            await o.disks.clients[number].report_corrupt_replica(chunk_id, deadline=trio.current_time() + TIMEOUT_S)
+            assert await until(repair.repair_reported) == 1
+            await until(lambda: not any(node.status.bad for node in o.disks.nodes.status()))
+            assert await repair.repair_reported() == 0
