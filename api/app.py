@@ -12,7 +12,7 @@ from typing import Any
 import trio
 from quart import Blueprint
 
-from api.browsers import BrowserMiddleware
+from api.browsers import OPERATOR_PATHS, BrowserMiddleware
 from api.core.access.authorizer import Authorizer
 from api.core.access.bearer import Authenticator
 from api.core.access.key_uses import KeyUseReporter
@@ -283,7 +283,7 @@ def _add_object_port(
             data.nodes.workers.unknown_proxy = request.client, trio.current_time()
         if request.method in ("GET", "HEAD"):
             meta.prepare_read(request.request_id)
-        return browsers.handle(request)
+        return browsers.point_to_operator_port(request) if request.path in OPERATOR_PATHS else browsers.handle(request)
 
     edge_gate = EdgeRequestMiddleware(
         _with_server_wide_options(route), edges, EdgeChunkServer(meta, data.reader, Tickets(sealer)), edge_calls

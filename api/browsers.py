@@ -1,5 +1,5 @@
-"""Wraps the router of the object port for browsers. It isolates stored pages from the console's origin, and imitates
-MinIO's responses if `like_minio` is set."""
+"""Wraps the router of the object port for browsers and people. It isolates stored pages from the console's origin,
+points to the operator port, and imitates MinIO's responses if `like_minio` is set."""
 
 import re
 from collections.abc import Awaitable, Mapping
@@ -22,6 +22,9 @@ from api.runtime.http.sandbox import sandbox_headers
 from cluster.config import S3Config
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.bucket_snapshots import ALIAS_SUFFIX
+
+OPERATOR_PATHS = frozenset({b"/status", b"/metrics", b"/users", b"/console", b"/console/"})
+"""The paths of the operator port that people also try on the object port."""
 
 _CONSOLE_REDIRECT_PATHS = frozenset({b"/", b"/index.html", b"/minio", b"/minio/", b"/minio/login"})
 
@@ -53,6 +56,24 @@ class BrowserMiddleware:
         response = await self._route(request)
         is_page = request.method == "GET" and self._may_share_console_origin(request)
         return response.with_headers(sandbox_headers(response.headers)) if is_page else response
+
+    async def point_to_operator_port(self, request: Request) -> Response:
+        """Handle a request for one of the `OPERATOR_PATHS`. If the object port has nothing there, the error says where
+        the path is served."""
+        response, headers = await self.handle(request), request.headers
+        code = response.error_code
+        if code not in ("AccessDenied", "NoSuchBucket", "NoSuchPath") or request.edge:
+            return response
+        if is_signed(headers.get("authorization", ""), request.query) or self._router.is_bucket_or_website_host(
+            headers
+        ):
+            return response
+        hint = f"{request.path.decode()} is served on the operator port, {self._ports['operator']}"
+        if code == "NoSuchPath":
+            dialect, error = self._router.rest, Refused(code, f"this is the object port; {hint}")
+        else:
+            dialect, error = self._router.s3, Refused(code, "Access Denied", detail={"Hint": hint})
+        return dialect.error(error, request.request_id, request.method, request.path)
 
     def _may_share_console_origin(self, request: Request) -> bool:
         """Return whether a browser might load the response to this request from the console's origin.

@@ -25,6 +25,7 @@ from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import ProgressMeter
 from api.client.resume_state import ResumeFile, UploadState
 from api.protocols.rest.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
+from api.runtime.http.content_types import guess_content_type
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, suppress_refused
 from cluster.limits import MIB
 
@@ -98,7 +99,7 @@ def upload_file_in_parts(
     ):
         resumes = options.resume and resume_file is not None
         info = os.fstat(opened.fileno())
-        described = {"Content-Type": objects.content_type(file.name), **headers}
+        described = {"Content-Type": guess_content_type(file.name), **headers}
         state = UploadState(
             endpoint=access.endpoint,
             bucket=target.bucket,

@@ -6,12 +6,11 @@ parts is checked against its CRC-64/NVME instead. An upload is checked against t
 
 import contextlib
 import hashlib
-import mimetypes
 import os
 import sys
 from base64 import b64encode
 from collections.abc import Callable
-from functools import cache, partial
+from functools import partial
 from io import BufferedReader
 from pathlib import Path
 from typing import Any, BinaryIO, cast
@@ -21,6 +20,7 @@ from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, version_query
 from api.client.progress import ProgressMeter
 from api.runtime.http.content_check import CHECK_CONTENT
+from api.runtime.http.content_types import guess_content_type
 from cluster.disk import sync_file
 from cluster.errors import Corrupt, Refused, Unavailable
 
@@ -41,25 +41,9 @@ def put_file(client: Client, file: Path, target: Name, meter: ProgressMeter, hea
             sources[:] = [_HashingProgressReader(opened.read, meter)]
             return sources[0]
 
-        sent = {"Content-Type": content_type(file.name), **headers}
+        sent = {"Content-Type": guess_content_type(file.name), **headers}
         response = client.call("PUT", object_path(target), headers=sent, body=source, size=size)
         return _verify_upload(decode(response, dict[str, Any]), sources[0], target)
-
-
-def content_type(name: str) -> str:
-    """Guess the content type from a file's name."""
-    kind, encoding = _content_type_guesser()(name)
-    # A compressed file such as .tar.gz must not get the content type of its uncompressed form.
-    return kind if kind is not None and encoding is None else "application/octet-stream"
-
-
-@cache
-def _content_type_guesser() -> Callable[[str], tuple[str | None, str | None]]:
-    """Return the function that guesses content types from file names.
-
-    It ignores the Windows registry, where programs store wrong types such as text/plain for `.js`.
-    """
-    return mimetypes.MimeTypes().guess_file_type if sys.platform == "win32" else mimetypes.guess_file_type
 
 
 def upload_standard_input(

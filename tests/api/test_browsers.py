@@ -5,7 +5,7 @@ import pytest
 from cluster.config import S3Config
 from tests.api.protocols.s3.permissions.users import allow, policy, root_of, user
 from tests.api.protocols.s3.signed_client import EMPTY, code
-from tests.api.whole_cluster import running_cluster
+from tests.api.whole_cluster import refused, running_cluster
 
 PERSON = {"user-agent": "Mozilla/5.0", "host": "example.com:9000"}
 POLICY = "content-security-policy"
@@ -97,3 +97,14 @@ async def test_a_signature_survives_only_the_changes_that_have_no_effect() -> No
             answer = await send(signed, changed)
             assert code(answer) == "SignatureDoesNotMatch"
             assert named in answer.body.partition(b"</Message>")[0]
+
+
+@pytest.mark.parametrize(("like_minio", "anonymous_code"), [(False, "NoSuchBucket"), (True, "AccessDenied")])
+async def test_the_object_port_says_where_the_status_is(like_minio, anonymous_code) -> None:
+    async with running_cluster(chunkds=0, s3=S3Config(like_minio=like_minio)) as cluster:
+        hint = f"/status is served on the operator port, {cluster.apps.process.ports['operator']}"
+        assert hint in refused(await cluster.get("/status"), 404, "NoSuchPath")["message"]
+        anonymous = await cluster.call("GET", "/status", key=None)
+        assert (anonymous.headers["x-error-code"], hint in anonymous.body.decode()) == (anonymous_code, True)
+        await root_of(cluster)("PUT", "/status")
+        assert (await root_of(cluster)("GET", "/status")).status == 200

@@ -32,6 +32,7 @@ from api.client.progress import escape_for_terminal
 from api.client.removal import remove_objects
 from api.client.value_warnings import leading_slash_warning
 from api.protocols.rest.schema import ObjectEntry
+from api.runtime.http.content_types import guess_content_type
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 from cluster.text import human_bytes, plural
@@ -135,7 +136,7 @@ def upload(
             find_stored = comparison.make_object_lookup(client, names.parse_name(target))
             for file, name in files:
                 entry = find_stored(name)
-                kind = content_type or objects.content_type(file.name)
+                kind = content_type or guess_content_type(file.name)
                 if (
                     entry
                     and entry.content_type == kind

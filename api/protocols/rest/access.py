@@ -8,7 +8,7 @@ from quart import Blueprint
 from api.core.operations.names import decode_key
 from api.core.operations.permissions.access_modes import AccessMode, AccessReport, Openness
 from api.core.operations.permissions.bucket_access import CONFIRM_REMOVAL_HEADER, POLICY_BODY_BYTES_MAX
-from api.protocols.rest.bodies import json_response, read_small_body
+from api.protocols.rest.bodies import json_response
 from api.protocols.rest.request import request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
@@ -41,7 +41,7 @@ async def get_policy() -> Response:
 @described(action="s3:PutBucketPolicy", body=dict[str, Any], headers=(CONFIRM_REMOVAL_HEADER,))
 async def put_policy() -> Response:
     """Replace the bucket policy. Returns 204."""
-    document = await read_small_body(request.message, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
+    document = await request.read_body(POLICY_BODY_BYTES_MAX, "policy_body_bytes_max")
     confirmed = request.message.headers.get(CONFIRM_REMOVAL_HEADER, "").lower() == "true"
     await services.access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
     return Response(204)

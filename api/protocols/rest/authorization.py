@@ -33,15 +33,16 @@ from api.protocols.rest.headers import (
     idempotency_key,
     parse_copy_source,
     parse_copy_source_header,
-    refuse_lock_headers,
     reject_unknown_parameters,
     requested_version,
 )
 from api.protocols.rest.request import RestRequest
 from api.protocols.rest.transactions_schema import PATH as TRANSACTIONS_PATH
+from api.protocols.rest.unsupported_headers import refuse_unsupported_headers
 from api.runtime.http.messages import Request, Response, parse_query
 from api.runtime.http.storage_classes import STORAGE_CLASS
 from api.runtime.openapi.operations import ANY_KEY, Operation
+from api.runtime.openapi.parameters import DIGEST_HEADERS
 from cluster.errors import Refused, TrilithError, suppress_refused
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import VersionSelector
@@ -105,7 +106,8 @@ async def authorize_request(request: RestRequest, operation: Operation | None) -
     if action not in ("", ANY_KEY):
         await _authorize_action(request, operation, action, version)
     reject_unknown_parameters(request.query, *operation.query)
-    refuse_lock_headers(message.headers)
+    honoured = operation.headers + (() if operation.body is None else DIGEST_HEADERS)
+    refuse_unsupported_headers(message.method, message.headers, honoured)
     return None
 
 

@@ -24,7 +24,11 @@ async def read_json[T](
     `what` describes the expected body, and `limit` is the name of the size limit; both are for error messages. Raises
     Refused: EntityTooLarge if the body exceeds `bytes_max`, MalformedJSON if it is invalid.
     """
-    body = await read_small_body(request, bytes_max, limit=limit)
+    return parse_json_body(await read_small_body(request, bytes_max, limit=limit), shape, what)
+
+
+def parse_json_body[T](body: bytes, shape: type[T], what: str) -> T | None:
+    """Decode a request body that is already in memory, as `read_json` does."""
     if not body:
         return None
     try:

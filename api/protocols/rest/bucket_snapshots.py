@@ -9,7 +9,7 @@ from api.protocols.rest import descriptions
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_page_limit
 from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time
 from api.runtime.openapi.operations import described
@@ -31,7 +31,7 @@ blueprint = Blueprint("bucket_snapshots", __name__)
 async def list_snapshots() -> Response:
     """List the bucket's snapshots, snapshot schedules and history settings, with the amount of data that they
     preserve."""
-    found = await services.operations.snapshots.find(request.bucket, request.call)
+    found = await operations.snapshots.find(request.bucket, request.call)
     past, bucket = found.past, found.past.bucket
     body = schema.Past(
         [_snapshot_entry(bucket, listed.snapshot, listed.held) for listed in found.snapshots],
@@ -49,8 +49,8 @@ async def list_snapshots() -> Response:
 async def take_snapshot() -> Response:
     """Take a snapshot of the bucket. Returns 201."""
     new = await request.read_json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
-    bucket = (await services.operations.buckets.find(request.bucket, request.call)).bucket
-    snapshot = await services.operations.snapshots.create(request.bucket, new.label, request.call)
+    bucket = (await operations.buckets.find(request.bucket, request.call)).bucket
+    snapshot = await operations.snapshots.create(request.bucket, new.label, request.call)
     return json_response(201, _snapshot_entry(bucket, snapshot, Usage()))
 
 
@@ -58,7 +58,7 @@ async def take_snapshot() -> Response:
 @described(action=MANAGE_SNAPSHOTS, logged_as="snapshot")
 async def remove_snapshot(label: str) -> Response:
     """Remove a snapshot. Returns 204. Data that only this snapshot preserved is freed in the background."""
-    await services.operations.snapshots.commit_snapshot_command(RemoveSnapshot(request.bucket, label), request.call)
+    await operations.snapshots.commit_snapshot_command(RemoveSnapshot(request.bucket, label), request.call)
     return Response(204)
 
 
@@ -68,9 +68,7 @@ async def put_history() -> Response:
     """Keep every state of the bucket for the given time window. Returns 204. Shortening the window discards the
     older history."""
     new = await request.read_json(schema.NewHistory, 'like {"window_s": 604800}')
-    await services.operations.snapshots.commit_snapshot_command(
-        SetHistory(request.bucket, 1000 * new.window_s), request.call
-    )
+    await operations.snapshots.commit_snapshot_command(SetHistory(request.bucket, 1000 * new.window_s), request.call)
     return Response(204)
 
 
@@ -79,7 +77,7 @@ async def put_history() -> Response:
 async def delete_history() -> Response:
     """Turn off the bucket's history. Returns 204. Data that only the history preserved is freed in the
     background."""
-    await services.operations.snapshots.commit_snapshot_command(SetHistory(request.bucket, 0), request.call)
+    await operations.snapshots.commit_snapshot_command(SetHistory(request.bucket, 0), request.call)
     return Response(204)
 
 
@@ -89,7 +87,7 @@ async def put_schedules() -> Response:
     """Replace all snapshot schedules of the bucket. Returns 204. The snapshots of a removed schedule are kept."""
     new = await request.read_json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
     schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
-    await services.operations.snapshots.commit_snapshot_command(SetSchedules(request.bucket, schedules), request.call)
+    await operations.snapshots.commit_snapshot_command(SetSchedules(request.bucket, schedules), request.call)
     return Response(204)
 
 
@@ -97,7 +95,7 @@ async def put_schedules() -> Response:
 @described(action=MANAGE_SNAPSHOTS, returns=schema.KeyErased, query=("key",))
 async def erase_key() -> Response:
     """Erase a deleted key from all snapshots and from the history."""
-    done = await services.operations.snapshots.erase(request.bucket, request.key, request.call)
+    done = await operations.snapshots.erase(request.bucket, request.key, request.call)
     return json_response(200, schema.KeyErased(done.versions, done.more))
 
 
@@ -105,7 +103,7 @@ async def erase_key() -> Response:
 @described(action=READ_SNAPSHOTS, returns=schema.Alias, query=("at",))
 async def get_alias() -> Response:
     """Get the name of the read-only bucket (alias) that shows a snapshot or a time in the history."""
-    bucket, point, time_ms = await services.operations.snapshots.resolve_point_and_timestamp(
+    bucket, point, time_ms = await operations.snapshots.resolve_point_and_timestamp(
         request.bucket, require_snapshot_or_time_parameter("at"), request.call
     )
     return json_response(200, schema.Alias(bucket_alias_for_past_state(bucket, point), iso_time(time_ms)))
@@ -143,17 +141,11 @@ async def list_differences() -> Response:
     bucket, query, call = request.bucket, request.query, request.call
     await services.authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
     validate_key_fragment("prefix", prefix := query.get("prefix", ""))
-    old = await services.operations.snapshots.resolve_point_in_time(
-        bucket, require_snapshot_or_time_parameter("from"), call
-    )
-    new = (
-        await services.operations.snapshots.resolve_point_in_time(bucket, query["to"], call)
-        if query.get("to")
-        else None
-    )
+    old = await operations.snapshots.resolve_point_in_time(bucket, require_snapshot_or_time_parameter("from"), call)
+    new = await operations.snapshots.resolve_point_in_time(bucket, query["to"], call) if query.get("to") else None
     scope = ("diff", bucket, prefix, repr(old), repr(new))
     after, limit = parse_start_marker(services.cursors, query, scope), parse_page_limit(query, LIST_LIMIT_MAX)
-    found = await services.operations.listing.list_differences(DiffBucket(bucket, old, new, prefix, after, limit), call)
+    found = await operations.listing.list_differences(DiffBucket(bucket, old, new, prefix, after, limit), call)
     cursor = None if found.next_after is None else services.cursors.seal(scope, found.next_after)
     return json_response(200, schema.DifferencePage(list(map(_difference_entry, found.differences)), cursor))
 

@@ -10,7 +10,7 @@ from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_boolean_parameter, parse_page_limit
 from api.protocols.rest.listings import parse_start_marker
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
@@ -54,15 +54,11 @@ async def create_bucket() -> Response:
     """Create a bucket. Returns 201."""
     scheme = await _read_scheme_from_body("a new bucket, which accepts only the field copies or coded")
     settings = services.access.initial_settings()
-    if (
-        scheme is not None
-        and services.config.is_server
-        and await services.operations.buckets.feature_level(request.call)
-    ):
+    if scheme is not None and services.config.is_server and await operations.buckets.feature_level(request.call):
         # Record that the client chose the redundancy. Skipped at feature level 0, where metadata members of an old
         # release may refuse bucket settings.
         settings |= {SCHEME_CHOSEN_SETTING: b"1"}
-    bucket = await services.operations.buckets.create(request.bucket, request.call, scheme, settings=settings)
+    bucket = await operations.buckets.create(request.bucket, request.call, scheme, settings=settings)
     return json_response(201, descriptions.bucket_entry(bucket))
 
 
@@ -70,14 +66,14 @@ async def _read_scheme_from_body(what: str) -> Scheme | None:
     """Return the redundancy scheme in the request body, or None. Raises Refused (InvalidArgument) if the cluster's
     disks cannot support it."""
     body = await request.maybe_read_json(NewScheme, what) or NewScheme()
-    return await services.operations.buckets.choose_redundancy_scheme(body.copies, body.coded, request.call)
+    return await operations.buckets.choose_redundancy_scheme(body.copies, body.coded, request.call)
 
 
 async def _parse_scheme_from_query() -> Scheme | None:
     copies, coded = request.query.get("copies"), request.query.get("coded")
     if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
         raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
-    return await services.operations.buckets.choose_redundancy_scheme(
+    return await operations.buckets.choose_redundancy_scheme(
         None if copies is None else int(copies), coded, request.call
     )
 
@@ -87,7 +83,7 @@ async def _parse_scheme_from_query() -> Scheme | None:
 async def plan_bucket() -> Response:
     """Check whether the caller could create a bucket with this name and this number of copies or erasure coding.
     Returns 204 if so."""
-    await services.operations.buckets.check_can_create(request.bucket, await _parse_scheme_from_query(), request.call)
+    await operations.buckets.check_can_create(request.bucket, await _parse_scheme_from_query(), request.call)
     return Response(204)
 
 
@@ -95,9 +91,9 @@ async def plan_bucket() -> Response:
 @described(action="s3:ListBucket", returns=schema.BucketMetadata)
 async def get_bucket() -> Response:
     """Get a bucket's settings and usage. HEAD is supported too."""
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(
-        200, descriptions.bucket_metadata(found, await services.operations.buckets.count_writable_disks(request.call))
+        200, descriptions.bucket_metadata(found, await operations.buckets.count_writable_disks(request.call))
     )
 
 
@@ -105,7 +101,7 @@ async def get_bucket() -> Response:
 @described(action="s3:DeleteBucket")
 async def delete_bucket() -> Response:
     """Delete an empty bucket. Returns 204."""
-    await services.operations.buckets.delete(request.bucket, request.call)
+    await operations.buckets.delete(request.bucket, request.call)
     return Response(204)
 
 
@@ -117,9 +113,7 @@ async def list_buckets() -> Response:
     limit = parse_page_limit(query, LIST_LIMIT_MAX)
     owner = call.principal.name if call.principal.kind == "user" else None
     scope = ("buckets", owner or "")
-    found = await services.operations.buckets.list(
-        parse_start_marker(services.cursors, query, scope), limit, call, owner=owner
-    )
+    found = await operations.buckets.list(parse_start_marker(services.cursors, query, scope), limit, call, owner=owner)
     # After a full page, `next_after` may be the name of another owner's bucket, which must not be revealed.
     full = len(found.buckets) == limit
     last = found.buckets[-1].name if found.more and full else found.next_after
@@ -137,9 +131,9 @@ async def get_copies() -> Response:
 
 
 async def _copies_response() -> Response:
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(
-        200, descriptions.bucket_copies(found, await services.operations.buckets.count_writable_disks(request.call))
+        200, descriptions.bucket_copies(found, await operations.buckets.count_writable_disks(request.call))
     )
 
 
@@ -151,9 +145,9 @@ async def put_copies() -> Response:
     scheme = await _read_scheme_from_body("a number of copies or an erasure coding")
     if scheme is None:
         raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
-    await services.operations.rewrites.set_scheme(request.bucket, scheme, request.call)
+    await operations.rewrites.set_scheme(request.bucket, scheme, request.call)
     if services.config.is_server:
-        await services.operations.buckets.set_setting(request.bucket, SCHEME_CHOSEN_SETTING, b"1", request.call)
+        await operations.buckets.set_setting(request.bucket, SCHEME_CHOSEN_SETTING, b"1", request.call)
     return await _copies_response()
 
 
@@ -165,7 +159,7 @@ async def plan_rewrite() -> Response:
     """Estimate the time and space that it would take to change the number of replicas or the erasure coding, or to
     encrypt the existing objects."""
     query, scheme = request.query, await _parse_scheme_from_query()
-    plan = await services.operations.rewrites.plan(
+    plan = await operations.rewrites.plan(
         request.bucket, scheme, request.call, encrypt=parse_boolean_parameter(query, "encrypt")
     )
     bytes_per_s = services.config.limits.rewrite_bytes_per_s(plan.pool_disks)
@@ -176,7 +170,7 @@ async def plan_rewrite() -> Response:
 @described(action="s3:PutEncryptionConfiguration", status=202)
 async def encrypt_existing() -> Response:
     """Start encrypting the bucket's unencrypted objects in the background. Returns 202."""
-    await services.operations.rewrites.encrypt_existing(request.bucket, request.call)
+    await operations.rewrites.encrypt_existing(request.bucket, request.call)
     return Response(202, length=0)
 
 
@@ -184,7 +178,7 @@ async def encrypt_existing() -> Response:
 @described(action="s3:ListBucket", returns=schema.BucketCompression)
 async def get_compression() -> Response:
     """Get a bucket's compression settings."""
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, descriptions.compression_settings_to_json(found.bucket))
 
 
@@ -198,7 +192,7 @@ async def put_compression() -> Response:
     if body.encrypted and not body.compress:
         raise Refused("InvalidArgument", "the field encrypted can be true only if compress is true")
     compression = Compression(body.compress, body.encrypted, body.existing)
-    await services.operations.rewrites.set_compression(request.bucket, compression, request.call)
+    await operations.rewrites.set_compression(request.bucket, compression, request.call)
     return json_response(200, body)
 
 
@@ -206,7 +200,7 @@ async def put_compression() -> Response:
 @described(action="s3:GetBucketVersioning", returns=schema.BucketVersioning)
 async def get_versioning() -> Response:
     """Get the versioning state of a bucket."""
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, schema.BucketVersioning(found.bucket.versioning))
 
 
@@ -219,7 +213,7 @@ async def put_versioning() -> Response:
         'like {"versioning": "enabled"} or {"versioning": "suspended"}',
         "the versioning state, which must be enabled or suspended",
     )
-    await services.operations.buckets.set_versioning(request.bucket, body.versioning, request.call)
+    await operations.buckets.set_versioning(request.bucket, body.versioning, request.call)
     return json_response(200, schema.BucketVersioning(body.versioning))
 
 
@@ -232,7 +226,7 @@ async def get_caching() -> Response:
 
 
 async def _caching_response() -> Response:
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, descriptions.caching_settings_to_json(found.bucket))
 
 
@@ -243,7 +237,7 @@ async def put_caching() -> Response:
     changes."""
     what = "a bucket's caching settings, with the fields cache_control and edge_responses"
     body = await request.maybe_read_json(NewCaching, what) or NewCaching()
-    await services.operations.buckets.set_caching(
+    await operations.buckets.set_caching(
         SetCaching(request.bucket, body.cache_control, body.edge_responses), request.call
     )
     return await _caching_response()

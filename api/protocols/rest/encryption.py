@@ -4,7 +4,7 @@ in `api.core.encryption.headers`."""
 from quart import Blueprint
 
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request
 from api.protocols.rest.schema import DefaultEncryption
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
@@ -18,7 +18,7 @@ blueprint = Blueprint("encryption", __name__)
 @described(action="s3:GetEncryptionConfiguration", returns=DefaultEncryption)
 async def get_encryption() -> Response:
     """Get the bucket's default encryption. `mode` is null if the bucket has none."""
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, default_encryption(found.bucket.encryption))
 
 
@@ -30,14 +30,14 @@ async def put_encryption() -> Response:
     body = await request.read_json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
     if body.key and body.mode != "SSE-KMS":
         raise Refused("InvalidArgument", "a key can be specified only with the encryption mode SSE-KMS")
-    await services.operations.buckets.require_named_key(body.key or "", request.call)
+    await operations.buckets.require_named_key(body.key or "", request.call)
     blocks = body.block_customer_keys or None
     match body.mode:
         case None:
             encryption = BucketEncryption(blocks_customer_keys=True) if blocks else None
         case mode:
             encryption = BucketEncryption("s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks)
-    await services.operations.rewrites.set_encryption(request.bucket, encryption, request.call)
+    await operations.rewrites.set_encryption(request.bucket, encryption, request.call)
     return json_response(200, default_encryption(encryption))
 
 
@@ -45,7 +45,7 @@ async def put_encryption() -> Response:
 @described(action="s3:PutEncryptionConfiguration")
 async def delete_encryption() -> Response:
     """Remove the default encryption, so that new objects are stored unencrypted. Returns 204."""
-    await services.operations.buckets.set_encryption(request.bucket, None, request.call)
+    await operations.buckets.set_encryption(request.bucket, None, request.call)
     return Response(204)
 
 

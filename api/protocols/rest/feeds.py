@@ -19,7 +19,7 @@ from quart import Blueprint
 from api.core.operations.feeds import ORIGIN_ACTION
 from api.core.operations.permissions.access_modes import build_access_report
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.protocols.rest.schema import BucketFeed, ChangeEntry, ChangePage
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
@@ -40,7 +40,6 @@ _PAST_ACTIONS = ("s3:ListBucketVersions", ORIGIN_ACTION)
 """The actions that allow a caller to read the earlier entries in the change feed of a public bucket. Either action is
 enough."""
 
-
 blueprint = Blueprint("feeds", __name__)
 
 
@@ -58,7 +57,7 @@ async def get_feed() -> Response:
 
 
 async def _feed_response() -> Response:
-    state = await services.operations.feeds.state(request.bucket, request.call)
+    state = await operations.feeds.state(request.bucket, request.call)
     if state is None:
         return json_response(200, BucketFeed(feed=False))
     feed, targets = state.feed, sorted({one.subscription.name for one in state.subscriptions})
@@ -73,7 +72,7 @@ async def put_feed() -> Response:
     body = await request.read_json(
         NewFeed, 'like {"feed": true} or {"feed": false}', "the change feed setting, whose only field is feed"
     )
-    await services.operations.feeds.set_enabled(request.bucket, request.call, on=body.feed)
+    await operations.feeds.set_enabled(request.bucket, request.call, on=body.feed)
     return await _feed_response()
 
 
@@ -90,13 +89,13 @@ async def list_changes() -> Response:
     prefix = request.query.get("prefix", "")
     if len(prefix.encode()) > KEY_BYTES_MAX:
         raise Refused("InvalidArgument", f"the prefix must not exceed {KEY_BYTES_MAX} bytes")
-    bucket = await services.operations.feeds.find_bucket(request.bucket, call)
+    bucket = await operations.feeds.find_bucket(request.bucket, call)
     is_guest = await _has_only_public_access()
     since = None if is_guest and since == "start" else since
     query = ReadChanges(bucket.bucket_id, *_parse_since_parameter(bucket, since), prefix, limit)
     admitted = _access_revision_of_cursor(since) if is_guest else None
     try:
-        found = await services.operations.feeds.read_changes(bucket, query, wait_s, call)
+        found = await operations.feeds.read_changes(bucket, query, wait_s, call)
     except Refused as error:
         if error.code == "FeedOff" and query.after not in (None, OLDEST_CURSOR):
             raise Refused(

@@ -1,22 +1,15 @@
-"""Parses the headers and query parameters of the REST API: digests, metadata, copy sources and numbers. Does no I/O.
+"""Parses the headers and query parameters of the REST API: metadata, copy sources and numbers. Does no I/O."""
 
-The supported digests are Content-MD5 (RFC 1864), Digest (RFC 3230), and Repr-Digest or Content-Digest (RFC 9530). In
-the last three, only sha-256 is verified. Other algorithms are ignored, as both RFCs require.
-"""
-
-import base64
-import binascii
-import re
 from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 
 from api.core.operations.names import decode_key
 from api.core.operations.values import ObjectDescription, ObjectToCopy
-from api.runtime.http.digests import ExpectedDigests
+from api.runtime.http.content_types import guess_content_type
 from api.runtime.http.version_ids import parse_version
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
-from metaraft.protocol.model import ChecksumAlgorithm, VersionSelector
+from metaraft.protocol.model import VersionSelector
 
 STORED_HEADERS = ("cache-control", "content-disposition", "content-encoding", "content-language", "expires")
 """Standard headers that are stored with an object and returned (S3: 'System-defined object metadata')."""
@@ -25,64 +18,12 @@ METADATA_PREFIX = "x-amz-meta-"
 COPY_SOURCE = "x-copy-source"
 COPY_SOURCE_VERSION = "x-copy-source-version"
 METADATA_DIRECTIVE = "x-metadata-directive"
-DEFAULT_CONTENT_TYPE = "application/octet-stream"
 IDEMPOTENCY_KEY_CHARS_MAX = 255
 
-_NO_DIGESTS = ExpectedDigests()
-_DIGEST_HEADERS = ("content-md5", "digest", "repr-digest", "content-digest")
-_STRUCTURED_BYTES = re.compile(r":([A-Za-z0-9+/]*={0,2}):")
 
-
-def expected_digests(headers: Mapping[str, str]) -> ExpectedDigests:
-    """Return the digests that the headers state for the body. Raises Refused (InvalidDigest) if they are malformed or
-    contradict each other."""
-    if not any(name in headers for name in _DIGEST_HEADERS):
-        return _NO_DIGESTS
-    md5 = headers.get("content-md5")
-    sha256: bytes | None = None
-    for name in ("digest", "repr-digest", "content-digest"):
-        value = headers.get(name)
-        if value is None:
-            continue
-        found = _parse_sha256_digest(name, value)
-        if found is not None and sha256 is not None and found != sha256:
-            raise Refused(
-                "InvalidDigest", f"the SHA-256 in the header {name} differs from the SHA-256 in another digest header"
-            )
-        sha256 = found or sha256
-    digests: dict[ChecksumAlgorithm, bytes] = {} if md5 is None else {"MD5": _decode_digest("content-md5", md5, 16)}
-    return ExpectedDigests(digests if sha256 is None else {**digests, "SHA256": sha256})
-
-
-def _parse_sha256_digest(name: str, value: str) -> bytes | None:
-    for item in value.split(","):
-        algorithm, equals, text = item.strip().partition("=")
-        if algorithm.strip().lower() not in ("sha-256", "sha256"):
-            continue
-        text = text.strip()
-        if name != "digest":
-            match = _STRUCTURED_BYTES.fullmatch(text.partition(";")[0].strip())
-            if match is None:
-                raise Refused("InvalidDigest", f"{name} {value[:120]!r} is not of the form sha-256=:BASE64:")
-            text = match.group(1)
-        if not equals:
-            raise Refused("InvalidDigest", f"{name} {value[:120]!r} has no value for sha-256")
-        return _decode_digest(name, text, 32)
-    return None
-
-
-def _decode_digest(name: str, text: str, size: int) -> bytes:
-    try:
-        raw = base64.b64decode(text.strip(), validate=True)
-    except (binascii.Error, ValueError):
-        raw = b""
-    if len(raw) != size:
-        raise Refused("InvalidDigest", f"{name} {text[:80]!r} is not the base64 of {size} bytes")
-    return raw
-
-
-def parse_object_metadata(headers: Mapping[str, str], limits: Limits) -> ObjectDescription:
-    """Parse an object's content type, stored headers and user metadata from the request headers.
+def parse_object_metadata(headers: Mapping[str, str], limits: Limits, key: str = "") -> ObjectDescription:
+    """Parse an object's content type, stored headers and user metadata from the request headers. Without a
+    content type, the object gets the type of the extension of its `key`.
 
     Raises Refused (MetadataTooLarge, InvalidHeader) if the user metadata is too large or has an empty name.
     """
@@ -103,7 +44,7 @@ def parse_object_metadata(headers: Mapping[str, str], limits: Limits) -> ObjectD
             limit={"user_metadata_bytes_max": limits.user_metadata_bytes_max},
         )
     stored = {name: headers[name] for name in STORED_HEADERS if name in headers}
-    return ObjectDescription(headers.get("content-type") or DEFAULT_CONTENT_TYPE, stored, metadata)
+    return ObjectDescription(headers.get("content-type") or guess_content_type(key), stored, metadata)
 
 
 def check_body_size(length: int | None, limits: Limits) -> int | None:
@@ -207,15 +148,3 @@ def parse_boolean_parameter(query: Mapping[str, str], name: str) -> bool:
     if text not in ("", "true", "false"):
         raise Refused("InvalidArgument", f"query parameter {name!r} is {text[:40]!r}; it must be true or false")
     return text != "false"
-
-
-def refuse_lock_headers(headers: Mapping[str, str]) -> None:
-    """Check that the request has no S3 object lock header. Raises Refused (InvalidHeader) otherwise, because the client
-    would rely on a lock that is not set."""
-    for name in headers:
-        if name.startswith(("x-amz-object-lock-", "x-amz-bucket-object-lock-")):
-            message = (
-                f"header {name[:80]!r} works only in the S3 API; in the REST API, use the routes /lock, "
-                "/retention and /hold"
-            )
-            raise Refused("InvalidHeader", message)

@@ -16,14 +16,13 @@ from api.protocols.rest.jobs_schema import (
     RestoreOrder,
     job_entry,
 )
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused
 from metaraft.protocol.jobs import Counts, JobScope, QuotaReservations
 
 _decode_reserved = msgspec.json.Decoder(QuotaReservations).decode
-
 
 blueprint = Blueprint("jobs", __name__)
 
@@ -37,7 +36,7 @@ async def start_job() -> Response:
     Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
     `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
     """
-    job = await services.jobs.start(await _parse_and_authorize_job(), _call_with_policy_context())
+    job = await services.jobs.start(await _parse_and_authorize_job(), _caller())
     return json_response(202 if job.state == "running" else 200, job_entry(job))
 
 
@@ -55,7 +54,7 @@ async def plan_job() -> Response:
     scope, cursor = await _parse_and_authorize_job(), request.query.get("cursor")
     listing = ("plan", scope.kind, scope.bucket, scope.prefix)
     after, _, reserved = ("" if cursor is None else services.cursors.open(listing, cursor)).partition("\0")
-    batch = await services.jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _call_with_policy_context())
+    batch = await services.jobs.plan(scope, after, _decode_reserved(reserved or "{}"), _caller())
     counts = Counts(kept=len(batch.kept), unchanged=batch.unchanged, skipped=len(batch.skipped), plain=batch.plain)
     counts.weaker = batch.weaker
     steps = [PlannedStep(skip.key, "skip", 0, skip.code, skip.message) for skip in batch.skipped]
@@ -77,19 +76,13 @@ async def _parse_and_authorize_job() -> JobScope:
     order: JobOrder
     order = await request.read_json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
     reads_snapshots = not isinstance(order, RenameOrder)
-    await services.jobs.authorize_source_listing(
-        bucket, order.prefix, _call_with_policy_context(), reads_snapshots=reads_snapshots
-    )
+    await services.jobs.authorize_source_listing(bucket, order.prefix, _caller(), reads_snapshots=reads_snapshots)
     match order:
         case RestoreOrder(to, prefix, keep_new):
-            point = await services.operations.snapshots.resolve_point_in_time(bucket, to, request.call)
+            point = await operations.snapshots.resolve_point_in_time(bucket, to, request.call)
             return JobScope("restore", bucket, point, prefix, bucket, prefix, keeps_new=keep_new)
         case CloneOrder(into, at, prefix):
-            origin = (
-                None
-                if at is None
-                else await services.operations.snapshots.resolve_point_in_time(bucket, at, request.call)
-            )
+            origin = None if at is None else await operations.snapshots.resolve_point_in_time(bucket, at, request.call)
             return JobScope("clone", bucket, origin, prefix, into, prefix)
         case RenameOrder(prefix, to_prefix, to_bucket, overwrite):
             return JobScope("rename", bucket, None, prefix, to_bucket or bucket, to_prefix, overwrites=overwrite)
@@ -100,7 +93,7 @@ async def _parse_and_authorize_job() -> JobScope:
 async def list_jobs() -> Response:
     """List the running and recently finished jobs that the caller has started, or whose source the caller may
     list."""
-    jobs = await services.jobs.list(request.bucket, _call_with_policy_context())
+    jobs = await services.jobs.list(request.bucket, _caller())
     return json_response(200, JobList([*map(job_entry, jobs)]))
 
 
@@ -108,10 +101,7 @@ async def list_jobs() -> Response:
 @described(action="s3:ListBucket", returns=JobEntry, authorized_by_view=True)
 async def get_job(job: str) -> Response:
     """Get the state of one job. It must be a job that the caller may list."""
-    return json_response(
-        200,
-        job_entry(await services.jobs.find(request.bucket, _parse_job_id(job), _call_with_policy_context())),
-    )
+    return json_response(200, job_entry(await services.jobs.find(request.bucket, _parse_job_id(job), _caller())))
 
 
 @blueprint.delete("/buckets/<name:bucket>/jobs/<name:job>")
@@ -119,13 +109,10 @@ async def get_job(job: str) -> Response:
 async def cancel_job(job: str) -> Response:
     """Cancel a job. The changes that it has already made are kept. Cancelling another caller's job needs
     `trilith:ManageSnapshots`."""
-    return json_response(
-        200,
-        job_entry(await services.jobs.cancel(request.bucket, _parse_job_id(job), _call_with_policy_context())),
-    )
+    return json_response(200, job_entry(await services.jobs.cancel(request.bucket, _parse_job_id(job), _caller())))
 
 
-def _call_with_policy_context() -> CallWithContext:
+def _caller() -> CallWithContext:
     return CallWithContext(request.call, request.context)
 
 

@@ -9,10 +9,10 @@ from api.core.operations.lifecycle.configuration import DOCUMENT_BYTES_MAX, Conf
 from api.core.operations.lifecycle.json_form import parse_json
 from api.core.operations.lifecycle.scan import DueAction
 from api.core.operations.values import format_upload_id
-from api.protocols.rest.bodies import json_response, read_small_body
+from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import requested_version
 from api.protocols.rest.lifecycle_schema import BucketLifecycle, LastScan, ObjectRestored, Planned, PlanPage
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import iso_time
 from api.runtime.openapi.operations import described
@@ -21,7 +21,6 @@ from metaraft.protocol.envelope import ObjectName
 
 _DAYS_DIGITS_MAX = 6
 
-
 blueprint = Blueprint("lifecycle", __name__)
 
 
@@ -29,7 +28,7 @@ blueprint = Blueprint("lifecycle", __name__)
 @described(action="s3:GetLifecycleConfiguration", returns=BucketLifecycle)
 async def get_lifecycle() -> Response:
     """Get the bucket's lifecycle rules and the results of their latest scan."""
-    found = await services.operations.lifecycles.get(request.bucket, request.call)
+    found = await operations.lifecycles.get(request.bucket, request.call)
     if found is None:
         raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
     configuration, revision, scan = found
@@ -58,7 +57,7 @@ async def _replace_rules(new: Configuration | None) -> Response:
     condition = request.message.headers.get("if-match")
     replaces = None if condition is None else _parse_integer("If-Match", condition.strip('"'), digits_max=18)
     with translate_refusal("RulesChanged", "PreconditionFailed"):
-        await services.operations.lifecycles.put(request.bucket, new, request.call, replaces)
+        await operations.lifecycles.put(request.bucket, new, request.call, replaces)
     return Response(204)
 
 
@@ -72,7 +71,7 @@ async def plan_lifecycle() -> Response:
     days = _parse_integer("days", query.get("days", "0"), _DAYS_DIGITS_MAX)
     scope = ("lifecycle", request.bucket, blake3(msgspec.msgpack.encode(configuration)).hexdigest())
     cursor = bytes.fromhex(services.cursors.open(scope, query["cursor"])) if "cursor" in query else b""
-    page = await services.operations.lifecycles.dry_run_rules(request.bucket, configuration, cursor, days, request.call)
+    page = await operations.lifecycles.dry_run_rules(request.bucket, configuration, cursor, days, request.call)
     after = None if page.cursor is None else services.cursors.seal(scope, page.cursor.hex())
     return json_response(200, PlanPage([_planned_action_entry(due) for due in page.due], page.rows, page.locked, after))
 
@@ -83,12 +82,12 @@ async def restore_object() -> Response:
     """Make an archived version readable for the number of days in `?days`."""
     name = ObjectName(request.bucket, request.key, requested_version(request.query))
     days = _parse_integer("days", request.query.get("days", ""), _DAYS_DIGITS_MAX)
-    done = await services.operations.lifecycles.restore(name, days, request.call)
+    done = await operations.lifecycles.restore(name, days, request.call)
     return json_response(200, ObjectRestored(iso_time(done.until_ms)))
 
 
 async def _read_configuration() -> Configuration:
-    return parse_json(await read_small_body(request.message, DOCUMENT_BYTES_MAX, limit="lifecycle_body_bytes_max"))
+    return parse_json(await request.read_body(DOCUMENT_BYTES_MAX, "lifecycle_body_bytes_max"))
 
 
 def _parse_integer(name: str, text: str, digits_max: int) -> int:

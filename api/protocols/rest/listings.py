@@ -9,7 +9,7 @@ from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.cursors import Cursors
 from api.protocols.rest.headers import parse_page_limit
-from api.protocols.rest.request import IN_DEFAULT_BUCKET, request, services
+from api.protocols.rest.request import IN_DEFAULT_BUCKET, operations, request, services
 from api.runtime.http.content_check import CHECK_CONTENT, requests_content_check
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
@@ -22,7 +22,6 @@ _PAGE_PARAMETERS = ("limit", "prefix", "delimiter", "cursor")
 _KEY_END = "\0"
 """The separator between the object key and the revision or upload id in a pagination marker. Neither part can contain
 it."""
-
 
 blueprint = Blueprint("listings", __name__)
 
@@ -51,14 +50,12 @@ class _PageRequest:
 async def list_objects() -> Response:
     """List the current versions of the objects in a bucket."""
     page = _parse_page_request("objects")
-    found = await services.operations.listing.list_objects(
+    found = await operations.listing.list_objects(
         request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
     )
     unreadable: set[int] = set()
     if requests_content_check(request.message.headers):
-        found, unreadable = await services.operations.listing.find_unreadable_objects(
-            request.bucket, found, request.call
-        )
+        found, unreadable = await operations.listing.find_unreadable_objects(request.bucket, found, request.call)
     cursor = None if found.next_after is None else services.cursors.seal(page.scope, found.next_after)
     entries = [descriptions.object_entry(one, is_unreadable=one.revision in unreadable) for one in found.objects]
     return json_response(200, schema.ObjectPage(entries, found.prefixes, cursor))
@@ -71,7 +68,7 @@ async def list_versions() -> Response:
     page = _parse_page_request("versions")
     key, _, revision = page.marker.rpartition(_KEY_END)
     after = VersionSelector(int(revision)) if revision else None
-    found = await services.operations.listing.list_versions(
+    found = await operations.listing.list_versions(
         request.bucket, page.prefix, page.delimiter, key, after, page.limit, request.call
     )
     cursor = None
@@ -88,7 +85,7 @@ async def list_uploads() -> Response:
     """List the multipart uploads in progress. For each key, the oldest comes first."""
     page = _parse_page_request("uploads")
     key, _, upload = page.marker.rpartition(_KEY_END)
-    found = await services.operations.listing.list_uploads(
+    found = await operations.listing.list_uploads(
         request.bucket, page.prefix, page.delimiter, key, bytes.fromhex(upload), page.limit, request.call
     )
     cursor = None

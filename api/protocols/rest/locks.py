@@ -10,7 +10,7 @@ from api.core.access.principal import Context
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response, version_headers
 from api.protocols.rest.headers import parse_boolean_parameter, requested_version
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response
 from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.openapi.operations import described
@@ -46,7 +46,7 @@ class NewRetention(msgspec.Struct, forbid_unknown_fields=True):
 @described(action="s3:GetBucketObjectLockConfiguration", returns=schema.ObjectLock, tag="buckets")
 async def get_lock() -> Response:
     """Get whether a bucket has object lock, and its default retention."""
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, descriptions.object_lock_config_to_json(found.bucket.lock))
 
 
@@ -58,7 +58,7 @@ async def put_lock() -> Response:
     default = None if new is None else DefaultRetention(new.mode, new.days, new.years)
     if default is not None and (reason := default.invalid()) is not None:
         raise Refused("InvalidRetentionPeriod", reason)
-    await services.operations.buckets.set_object_lock(request.bucket, BucketLock(default), request.call)
+    await operations.buckets.set_object_lock(request.bucket, BucketLock(default), request.call)
     return json_response(200, descriptions.object_lock_config_to_json(BucketLock(default)))
 
 
@@ -87,7 +87,7 @@ async def _set_retention(retention: Retention | None) -> Response:
     bypass = parse_boolean_parameter(request.query, "bypass") and await may_bypass_governance(
         services.authorizer, name, request.call, context
     )
-    version_id = await services.operations.objects.set_retention(name, retention, request.call, bypass=bypass)
+    version_id = await operations.objects.set_retention(name, retention, request.call, bypass=bypass)
     return Response(204, tuple(version_headers(version_id)))
 
 
@@ -107,9 +107,7 @@ async def delete_hold() -> Response:
 
 async def _set_legal_hold(*, hold: bool) -> Response:
     name, _ = await _authorize_lock_change("s3:PutObjectLegalHold", Lock(hold=hold))
-    return Response(
-        204, tuple(version_headers(await services.operations.objects.set_legal_hold(name, hold, request.call)))
-    )
+    return Response(204, tuple(version_headers(await operations.objects.set_legal_hold(name, hold, request.call))))
 
 
 async def _authorize_lock_change(action: str, lock: Lock) -> tuple[ObjectName, Context]:

@@ -16,18 +16,20 @@ from api.core.operations.object_reads import check_not_archived
 from api.core.operations.values import MetadataChanges, NewObject, UnlockedVersion, reported_version_id
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response, object_written_response, require_no_body, version_headers
+from api.protocols.rest.digests import expected_digests
 from api.protocols.rest.headers import (
     COPY_SOURCE,
+    METADATA_DIRECTIVE,
     METADATA_PREFIX,
     check_body_size,
     copy_replaces_metadata,
-    expected_digests,
     parse_boolean_parameter,
     parse_copy_source,
     parse_object_metadata,
     requested_version,
 )
-from api.protocols.rest.request import IN_DEFAULT_BUCKET, request, services
+from api.protocols.rest.request import IN_DEFAULT_BUCKET, operations, request, services
+from api.protocols.rest.unsupported_headers import refuse_headers, refuse_headers_that_contradict_copy
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
     deciding_condition_header,
@@ -43,7 +45,6 @@ from api.runtime.http.ranges import Span, content_range, parse_range, requested_
 from api.runtime.http.storage_classes import requested_storage_class, storage_class_headers
 from api.runtime.openapi.operations import described
 from api.runtime.openapi.parameters import CONDITIONS, CONTENT_HEADERS, NEW_OBJECT_HEADERS
-from cluster.errors import Refused
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries.objects import ObjectFound
@@ -58,23 +59,22 @@ blueprint = Blueprint("objects", __name__)
     body=bytes | None,
     returns=schema.ObjectStored,
     status=(200, 201),
-    headers=CONTENT_HEADERS + CONDITIONS + NEW_OBJECT_HEADERS,
+    headers=(*CONTENT_HEADERS, *CONDITIONS, *NEW_OBJECT_HEADERS, "X-Metadata-Directive"),
     logged_as="object",
 )
 async def put_object() -> Response:
     """Upload an object, or copy it from X-Copy-Source. Returns 201 if the key was new, otherwise 200."""
     headers = request.message.headers
+    refuse_headers_that_contradict_copy(headers)
     condition = parse_conditions(headers)
     if COPY_SOURCE in headers:
         return await _copy_object()
     expected = expected_digests(headers)
-    if "content-range" in headers:
-        raise Refused("InvalidArgument", "content-range is not allowed with PUT: an object cannot be written partially")
-    written = await services.operations.objects.put(
+    written = await operations.objects.put(
         request.bucket,
         request.key,
         NewObject(
-            parse_object_metadata(headers, services.config.limits),
+            parse_object_metadata(headers, services.config.limits, request.key),
             encryption=parse_encryption_headers(request.message),
             storage_class=requested_storage_class(headers),
         ),
@@ -90,14 +90,18 @@ async def put_object() -> Response:
 async def _copy_object() -> Response:
     headers = request.message.headers
     require_no_body(request.message, f"a request with {COPY_SOURCE}")
+    if METADATA_DIRECTIVE not in headers:
+        refuse_headers(headers, (f"{METADATA_PREFIX}*",), "applies to a copy only with X-Metadata-Directive: REPLACE")
     source = parse_copy_source(headers)
     names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
-    written = await services.operations.objects.copy(
+    written = await operations.objects.copy(
         source,
         (request.bucket, request.key),
         NewObject(
             MetadataChanges(
-                parse_object_metadata(headers, services.config.limits) if copy_replaces_metadata(headers) else None
+                parse_object_metadata(headers, services.config.limits, request.key)
+                if copy_replaces_metadata(headers)
+                else None
             ),
             encryption=parse_encryption_headers(request.message),
             storage_class=requested_storage_class(headers),
@@ -128,7 +132,7 @@ async def get_object() -> Response:
     head = request.message.method == "HEAD"
     as_json = "metadata" in request.query
     offset, length = requested_start_and_length(headers.get("range"))
-    found = await services.operations.objects.find(
+    found = await operations.objects.find(
         request.bucket,
         key,
         request.call,
@@ -171,7 +175,7 @@ async def get_object() -> Response:
     length = span.stop - span.start
     if head:
         return Response(status, tuple(fields), length=length)
-    content = services.operations.objects.open_content(found, span, request.call, unlocked.key)
+    content = operations.objects.open_content(found, span, request.call, unlocked.key)
     if isinstance(content, bytes):
         return Response(status, tuple(fields), content, length=length)
     return Response(status, tuple(fields), stream=content, length=length)
@@ -184,11 +188,11 @@ async def _decrypt_object_key_if_needed(found: ObjectFound) -> UnlockedVersion:
     """
     arguments = found, request.key, parse_customer_key(request.message), request.call
     if "metadata" in request.query:
-        return await services.operations.objects.try_decrypt_checksums(*arguments)
+        return await operations.objects.try_decrypt_checksums(*arguments)
     if request.message.method == "HEAD":
-        return await services.operations.objects.decrypt_object_key(*arguments, "checksums")
+        return await operations.objects.decrypt_object_key(*arguments, "checksums")
     check_not_archived(found, request.key)
-    return await services.operations.objects.decrypt_object_key(*arguments)
+    return await operations.objects.decrypt_object_key(*arguments)
 
 
 async def _metadata_response(found: ObjectFound) -> Response:
@@ -200,7 +204,7 @@ async def _metadata_response(found: ObjectFound) -> Response:
     if is_hidden:
         lock = await object_lock_visible_to_caller(services.authorizer, name, lock, call, context)
     described = descriptions.object_metadata(name.key, found, lock, is_hidden=is_hidden)
-    if requests_content_check(request.message.headers) and await services.operations.objects.is_version_unreadable(
+    if requests_content_check(request.message.headers) and await operations.objects.is_version_unreadable(
         found, name.key, call
     ):
         described.unreadable = True
@@ -216,7 +220,7 @@ async def delete_object() -> Response:
     name, call = ObjectName(request.bucket, request.key, requested_version(request.query)), request.call
     is_bypass_requested = parse_boolean_parameter(request.query, "bypass") and name.which is not None
     bypass = is_bypass_requested and await may_bypass_governance(services.authorizer, name, call, request.context)
-    deleted = await services.operations.objects.delete(
+    deleted = await operations.objects.delete(
         name.bucket, name.key, parse_conditions(request.message.headers), call, version=name.which, bypass=bypass
     )
     marker = [("x-delete-marker", "true")] if deleted.delete_marker else []

@@ -5,7 +5,7 @@ from quart import Blueprint
 
 from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
 from metaraft.protocol.commands.quotas import SetQuota, SetRateLimits
@@ -22,8 +22,8 @@ async def get_quota() -> Response:
 
 
 async def _quota_response() -> Response:
-    found = await services.operations.buckets.find(request.bucket, request.call)
-    quotas = await services.operations.quotas.quotas_for_bucket(found.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
+    quotas = await operations.quotas.quotas_for_bucket(found.bucket, request.call)
     return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
 
@@ -35,7 +35,7 @@ async def put_quota() -> Response:
     """Change the bucket's quota. Omitted limits stay unchanged, and null removes a limit."""
     what = "a quota, whose bytes_max and objects_max must be numbers above 0, or null"
     body = await request.read_json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
-    await services.operations.quotas.set(build_quota_command("bucket", request.bucket, body), request.call)
+    await operations.quotas.set(build_quota_command("bucket", request.bucket, body), request.call)
     return await _quota_response()
 
 
@@ -47,7 +47,7 @@ async def get_rate_limits() -> Response:
 
 
 async def _rate_limits_response() -> Response:
-    found = await services.operations.buckets.find(request.bucket, request.call)
+    found = await operations.buckets.find(request.bucket, request.call)
     return json_response(200, descriptions.rate_limits(found.bucket.rates))
 
 
@@ -62,7 +62,7 @@ async def put_rate_limits() -> Response:
         f"{schema.RATE_BYTES_MIN}"
     )
     body = await request.read_json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
-    await services.operations.quotas.set(build_rate_limits_command("bucket", request.bucket, body), request.call)
+    await operations.quotas.set(build_rate_limits_command("bucket", request.bucket, body), request.call)
     return await _rate_limits_response()
 
 

@@ -5,7 +5,7 @@ from urllib.parse import quote
 from quart import Blueprint
 
 from api.core.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
-from api.protocols.rest.bodies import json_response, read_json, read_small_body
+from api.protocols.rest.bodies import json_response
 from api.protocols.rest.replication_schema import (
     WARNING_HEADER,
     BucketReplication,
@@ -15,12 +15,11 @@ from api.protocols.rest.replication_schema import (
     ReplicaDifferences,
     VerifyRequest,
 )
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request
 from api.runtime.http.messages import Response
 from api.runtime.http.version_ids import version_id_of
 from api.runtime.openapi.operations import described
 from cluster.errors import Refused, translate_refusal
-from cluster.limits import KIB
 from cluster.text import decode_json
 from metaraft.protocol.commands.replication import VerifyLinks
 
@@ -33,7 +32,7 @@ blueprint = Blueprint("replication", __name__)
 @described(action="s3:GetReplicationConfiguration", returns=BucketReplication)
 async def get_replication() -> Response:
     """Get the bucket's replication rules, and the replication lag of each target."""
-    found = await services.operations.replications.get(request.bucket, request.call)
+    found = await operations.replications.get(request.bucket, request.call)
     if found is None:
         raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no replication rules")
     return json_response(200, BucketReplication(*found))
@@ -43,7 +42,7 @@ async def get_replication() -> Response:
 @described(action="s3:ListBucketVersions", returns=Failures)
 async def list_replication_failures() -> Response:
     """List a sample of the versions that could not be replicated."""
-    found = await services.operations.replications.failures(request.bucket, request.call)
+    found = await operations.replications.failures(request.bucket, request.call)
     shown = [Failure(target, one.key, version_id_of(one), one.error) for target, one in found]
     return json_response(200, Failures(shown))
 
@@ -53,7 +52,7 @@ async def list_replication_failures() -> Response:
 async def check_replication() -> Response:
     """Check the replication targets, and retry the failed versions immediately. Returns 204. The entries in `links`
     show `checking` until this is done."""
-    await services.operations.replications.request_target_check(request.bucket, request.call)
+    await operations.replications.request_target_check(request.bucket, request.call)
     return Response(204)
 
 
@@ -62,12 +61,9 @@ async def check_replication() -> Response:
 async def verify_replication() -> Response:
     """Start comparing the bucket with its replication targets. Returns 204. The entries in `links` show the
     progress."""
-    asked = (
-        await read_json(request.message, VerifyRequest, KIB, what="a replication verification request")
-        or VerifyRequest()
-    )
+    asked = await request.maybe_read_json(VerifyRequest, "a replication verification request") or VerifyRequest()
     command = VerifyLinks(request.bucket, asked.target, asked.read, asked.repair, asked.overwrite)
-    await services.operations.replications.verify(command, request.call)
+    await operations.replications.verify(command, request.call)
     return Response(204)
 
 
@@ -76,7 +72,7 @@ async def verify_replication() -> Response:
 async def cancel_replication_verification() -> Response:
     """Cancel the comparisons with the replication targets, and discard their results. Returns 204."""
     command = VerifyLinks(request.bucket, request.query.get("target", ""), cancels=True)
-    await services.operations.replications.verify(command, request.call)
+    await operations.replications.verify(command, request.call)
     return Response(204)
 
 
@@ -84,7 +80,7 @@ async def cancel_replication_verification() -> Response:
 @described(action="s3:ListBucketVersions", returns=ReplicaDifferences)
 async def list_replication_differences() -> Response:
     """List a sample of the differences that the latest comparisons with the replication targets have found."""
-    found = await services.operations.replications.differences(request.bucket, request.call)
+    found = await operations.replications.differences(request.bucket, request.call)
     shown = [ReplicaDifference(target, one.kind, one.key, one.version_id, one.detail) for target, one in found]
     return json_response(200, ReplicaDifferences(shown))
 
@@ -99,7 +95,7 @@ async def list_replication_differences() -> Response:
 async def put_replication() -> Response:
     """Replace the bucket's replication rules. Returns 204, with an `x-trilith-warning` header for each warning
     about the target of a new rule."""
-    body = await read_small_body(request.message, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
+    body = await request.read_body(DOCUMENT_BYTES_MAX, "replication_body_bytes_max")
     try:
         document = decode_json(body, dict[str, object])
     except ValueError as error:
@@ -117,7 +113,7 @@ async def delete_replication() -> Response:
 async def _replace_rules(new: Configuration | None) -> Response:
     condition = request.message.headers.get("if-match")
     with translate_refusal("RulesChanged", "PreconditionFailed"):
-        warnings = await services.operations.replications.put(
+        warnings = await operations.replications.put(
             request.bucket, new, request.call, condition and condition.strip('"')
         )
     return Response(

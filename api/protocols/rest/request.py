@@ -16,8 +16,10 @@ from api.core.operations.jobs.jobs import Jobs
 from api.core.operations.operations import Operations
 from api.core.operations.permissions.bucket_access import BucketAccess
 from api.core.operations.permissions.links import Links
-from api.protocols.rest.bodies import read_json
+from api.protocols.rest.bodies import parse_json_body, read_small_body
 from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.digests import expected_digests
+from api.runtime.http.digests import Digester
 from api.runtime.http.messages import Request
 from api.runtime.http.quart_adapter import AdaptedRequest
 from cluster.config import Config
@@ -68,10 +70,26 @@ class RestRequest(AdaptedRequest):
         super().__init__(message)
         self.services = services
 
+    async def read_body(self, bytes_max: int, limit: str) -> bytes:
+        """Read a small body into memory, and verify it against the digests in the headers.
+
+        `limit` is the name of `bytes_max` in errors. Raises Refused (EntityTooLarge, InvalidDigest, BadDigest).
+        """
+        expected = expected_digests(self.message.headers)
+        body = await read_small_body(self.message, bytes_max, limit=limit)
+        # The deadline of the message was extended if reading the body had to wait for memory.
+        self.call.deadline = max(self.call.deadline, self.message.deadline)
+        if expected.values:
+            digester = Digester(expected.values)
+            digester.update(body)
+            digester.digests().check(expected)
+        return body
+
     async def maybe_read_json[T](self, shape: type[T], what: str) -> T | None:
         """Decode the JSON body as `shape`, or return None if the body is empty. `what` describes the expected body in
         error messages."""
-        return await read_json(self.message, shape, self.services.config.limits.json_body_bytes_max, what=what)
+        body = await self.read_body(self.services.config.limits.json_body_bytes_max, "json_body_bytes_max")
+        return parse_json_body(body, shape, what)
 
     async def read_json[T](self, shape: type[T], must_be: str, what: str = "") -> T:
         """Decode the required JSON body as `shape`. Raises Refused (MalformedJSON) if it is invalid or empty.
@@ -87,6 +105,9 @@ class RestRequest(AdaptedRequest):
 
 request = cast("RestRequest", quart.request)
 """The request that is being handled."""
+
+operations = cast("Operations", LocalProxy(lambda: request.services.operations))
+"""The operations on the buckets and objects, for the API process that handles the request."""
 
 services = cast("RestServices", LocalProxy(lambda: request.services))
 """The components of the API process that handles the request."""

@@ -10,7 +10,7 @@ from api.protocols.rest import descriptions, schema
 from api.protocols.rest.bodies import json_response
 from api.protocols.rest.headers import parse_page_limit
 from api.protocols.rest.listings import parse_start_marker, validate_key_fragment
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.runtime.http.messages import Response, parse_query
 from api.runtime.http.timestamps import parse_iso_ms
 from api.runtime.openapi.operations import described
@@ -20,7 +20,6 @@ from metaraft.protocol.queries.objects import FindObjects
 from metaraft.protocol.search import Filter
 
 _CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "created_before", "created_after")
-
 
 blueprint = Blueprint("search", __name__)
 
@@ -37,7 +36,7 @@ async def find_objects() -> Response:
     scope = ("search", request.bucket, prefix)
     after, limit = parse_start_marker(services.cursors, given, scope), parse_page_limit(given, LIST_LIMIT_MAX)
     query = FindObjects(request.bucket, _parse_filter(given), prefix, after, limit)
-    found = await search(services.operations.meta, services.authorizer, query, request.call, request.context)
+    found = await search(operations.meta, services.authorizer, query, request.call, request.context)
     cursor = None if found.next_after is None else services.cursors.seal(scope, found.next_after)
     return json_response(200, schema.SearchPage([*map(descriptions.object_entry, found.objects)], found.denied, cursor))
 

@@ -31,9 +31,9 @@ from api.core.operations.values import (
     committed_version_id,
     parse_upload_id,
 )
-from api.protocols.rest.bodies import json_response, read_small_body
+from api.protocols.rest.bodies import json_response
 from api.protocols.rest.errors import error_code
-from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, expected_digests, parse_object_metadata
+from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS, parse_object_metadata
 from api.protocols.rest.request import request, services
 from api.protocols.rest.transactions_schema import (
     PATH,
@@ -50,8 +50,8 @@ from api.protocols.rest.transactions_schema import (
     Transaction,
     TransactionDone,
 )
+from api.protocols.rest.unsupported_headers import refuse_headers
 from api.runtime.http.conditions import parse_entity_tags
-from api.runtime.http.digests import Digester
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from api.runtime.http.storage_classes import STORAGE_CLASS, requested_storage_class
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
@@ -66,19 +66,8 @@ from metaraft.protocol.commands.transactions import OPERATIONS_MAX
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.results import ObjectDone
 
-_PER_OPERATION_HEADERS = (
-    "if-",
-    "x-amz-acl",
-    "x-amz-expected-bucket-owner",
-    "x-amz-grant-",
-    "x-amz-meta-",
-    "x-amz-server-side-encryption",
-    "x-amz-storage-class",
-    "x-amz-tagging",
-)
-"""The prefixes of the headers that a transaction request must not have, because a client may wrongly expect them to
-apply to its operations."""
-
+_PER_OPERATION_HEADERS = ("x-amz-server-side-encryption*", STORAGE_CLASS)
+"""The headers that other routes accept, but that a client may wrongly expect to apply to all operations."""
 
 blueprint = Blueprint("transactions", __name__)
 
@@ -115,22 +104,9 @@ async def run_transaction() -> Response:
 
 
 async def _read_operations() -> list[AnyOperation]:
-    for name in request.message.headers:
-        if name.startswith(_PER_OPERATION_HEADERS):
-            raise Refused(
-                "InvalidHeader",
-                f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual operations",
-            )
-    expected = expected_digests(request.message.headers)
-    body = await read_small_body(
-        request.message, services.config.limits.transaction_bytes_max, limit="transaction_bytes_max"
-    )
-    # Use the HTTP request's deadline, which was extended if reading the body had to wait for memory.
-    request.call.deadline = max(request.call.deadline, request.message.deadline)
-    if expected.values:
-        digester = Digester(expected.values)
-        digester.update(body)
-        digester.digests().check(expected)
+    reason = "is not allowed in a transaction; use the fields of the individual operations"
+    refuse_headers(request.message.headers, _PER_OPERATION_HEADERS, reason)
+    body = await request.read_body(services.config.limits.transaction_bytes_max, "transaction_bytes_max")
     try:
         operations = decode_json(body, Transaction).operations
     except ValueError as error:
@@ -257,7 +233,7 @@ def _parse_metadata(operation: PutOperation | CopyOperation, limits: Limits) -> 
             )
         headers[METADATA_PREFIX + name.lower()] = value
     described = parse_object_metadata(
-        {name: _validate_header_value(name, value) for name, value in headers.items()}, limits
+        {name: _validate_header_value(name, value) for name, value in headers.items()}, limits, operation.key
     )
     return replace(described, tags=check_tags(operation.tags or {}, OBJECT_TAGS_MAX))
 

@@ -15,19 +15,20 @@ from api.core.encryption.headers import (
     parse_encryption_headers,
 )
 from api.core.operations.values import NewObject, PartStored, RequestedPart, parse_upload_id
-from api.protocols.rest.bodies import json_response, object_written_response, read_json, require_no_body
+from api.protocols.rest.bodies import json_response, object_written_response, parse_json_body, require_no_body
 from api.protocols.rest.descriptions import part_entry, upload_entry, upload_metadata
+from api.protocols.rest.digests import expected_digests
 from api.protocols.rest.headers import (
     COPY_SOURCE,
     check_body_size,
-    expected_digests,
     parse_copy_source,
     parse_object_metadata,
     parse_page_limit,
     parse_part_number,
 )
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.protocols.rest.schema import ObjectStored, PartEntry, UploadEntry, UploadMetadata
+from api.protocols.rest.unsupported_headers import refuse_headers, refuse_headers_that_contradict_copy
 from api.runtime.http.conditions import parse_conditions
 from api.runtime.http.messages import Response
 from api.runtime.http.ranges import Span, parse_range
@@ -38,7 +39,6 @@ from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 
 _COPY_RANGE = "x-copy-source-range"
-
 
 blueprint = Blueprint("uploads", __name__)
 
@@ -60,18 +60,17 @@ class Completion(msgspec.Struct, forbid_unknown_fields=True):
 @described(action="s3:PutObject", returns=UploadEntry, status=201, headers=NEW_OBJECT_HEADERS, query=("key",))
 async def create_upload() -> Response:
     """Create a multipart upload for `key`, with the metadata in the headers. Returns 201."""
-    _reject_copy_source_header()
     require_no_body(request.message, "a request that creates an upload")
     new = NewObject(
-        parse_object_metadata(request.message.headers, services.config.limits),
+        parse_object_metadata(request.message.headers, services.config.limits, request.key),
         encryption=parse_encryption_headers(request.message),
         storage_class=requested_storage_class(request.message.headers),
     )
-    upload = await services.operations.uploads.create(request.bucket, request.key, new, None, request.call)
+    upload = await operations.uploads.create(request.bucket, request.key, new, None, request.call)
     return json_response(
         201,
         upload_entry(request.bucket, upload),
-        *encryption_headers(services.operations.uploads.reported_encryption(upload, new.encryption)),
+        *encryption_headers(operations.uploads.reported_encryption(upload, new.encryption)),
     )
 
 
@@ -86,15 +85,12 @@ async def create_upload() -> Response:
 async def put_part(upload: str, part: str) -> Response:
     """Upload a part, or copy it from X-Copy-Source. It replaces any part with the same number."""
     headers = request.message.headers
-    if "content-range" in headers:
-        raise Refused(
-            "InvalidArgument", "content-range is not allowed with PUT: a part must be uploaded in a single request"
-        )
+    refuse_headers_that_contradict_copy(headers)
     upload_id, number = parse_upload_id(upload), parse_part_number(part)
     if COPY_SOURCE in headers:
         stored = await _copy_part(upload_id, number)
     else:
-        stored = await services.operations.upload_parts.put(
+        stored = await operations.upload_parts.put(
             request.bucket,
             request.key,
             upload_id,
@@ -121,7 +117,7 @@ async def _copy_part(upload: bytes, number: int) -> PartStored:
             raise Refused("InvalidArgument", f"{_COPY_RANGE} {text[:80]!r} is not 'bytes=FIRST-LAST'")
         return span or Span(0, size)
 
-    return await services.operations.upload_parts.copy(
+    return await operations.upload_parts.copy(
         parse_copy_source(headers),
         range_to_copy,
         (request.bucket, request.key, upload, number),
@@ -141,10 +137,10 @@ async def get_upload(upload: str) -> Response:
     upload_id = parse_upload_id(upload)
     scope = ("parts", request.bucket, request.key, upload)
     after = int(services.cursors.open(scope, query["cursor"])) if "cursor" in query else 0
-    listed = await services.operations.upload_reads.list_parts(
+    listed = await operations.upload_reads.list_parts(
         request.bucket, request.key, upload_id, after, limit, request.call
     )
-    listed = await services.operations.upload_reads.try_decrypt_checksums(
+    listed = await operations.upload_reads.try_decrypt_checksums(
         listed, parse_customer_key(request.message), request.call
     )
     cursor = services.cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
@@ -163,17 +159,13 @@ async def get_upload(upload: str) -> Response:
 async def complete_upload(upload: str) -> Response:
     """Complete a multipart upload by creating the object from its parts. Returns 201 if the key was new, otherwise
     200."""
-    _reject_copy_source_header()
     condition = parse_conditions(request.message.headers)
     upload_id = parse_upload_id(upload)
-    body = await read_json(
-        request.message,
-        Completion,
-        services.config.limits.completion_bytes_max,
-        what="a list of parts, each with number and etag",
-        limit="completion_bytes_max",
-    )
-    written = await services.operations.uploads.complete(
+    reason = "would not verify the object; send checksums with its parts"
+    refuse_headers(request.message.headers, ("x-amz-checksum-*",), reason)
+    document = await request.read_body(services.config.limits.completion_bytes_max, "completion_bytes_max")
+    body = parse_json_body(document, Completion, "a list of parts, each with number and etag")
+    written = await operations.uploads.complete(
         request.bucket,
         request.key,
         upload_id,
@@ -190,10 +182,5 @@ async def complete_upload(upload: str) -> Response:
 async def abort_upload(upload: str) -> Response:
     """Abort a multipart upload, and discard its parts. Returns 204."""
     upload_id = parse_upload_id(upload)
-    await services.operations.uploads.abort(request.bucket, request.key, upload_id, request.call)
+    await operations.uploads.abort(request.bucket, request.key, upload_id, request.call)
     return Response(204)
-
-
-def _reject_copy_source_header() -> None:
-    if COPY_SOURCE in request.message.headers:
-        raise Refused("InvalidArgument", f"the header {COPY_SOURCE} is allowed only in a PUT of an object or a part")

@@ -4,7 +4,7 @@ from quart import Blueprint
 
 from api.core.operations.settings.website import WEBSITE, Website, validate_website, website_hosts
 from api.protocols.rest.bodies import json_response
-from api.protocols.rest.request import request, services
+from api.protocols.rest.request import operations, request, services
 from api.protocols.rest.websites_schema import WebsiteReport
 from api.runtime.http.messages import Response
 from api.runtime.openapi.operations import described
@@ -16,7 +16,7 @@ blueprint = Blueprint("websites", __name__)
 @described(action="s3:GetBucketWebsite", returns=WebsiteReport)
 async def get_website() -> Response:
     """Get the bucket's website configuration."""
-    return _website_response(await WEBSITE.get(services.operations.buckets, request.bucket, request.call))
+    return _website_response(await WEBSITE.get(operations.buckets, request.bucket, request.call))
 
 
 @blueprint.put("/buckets/<name:bucket>/website")
@@ -24,7 +24,7 @@ async def get_website() -> Response:
 async def put_website() -> Response:
     """Replace the bucket's website configuration."""
     body = await request.read_json(Website, 'like {"index": "index.html"}', "a website configuration")
-    await WEBSITE.put(services.operations.buckets, request.bucket, validate_website(body), request.call)
+    await WEBSITE.put(operations.buckets, request.bucket, validate_website(body), request.call)
     return _website_response(body)
 
 
@@ -32,7 +32,7 @@ async def put_website() -> Response:
 @described(action="s3:DeleteBucketWebsite", returns=WebsiteReport)
 async def delete_website() -> Response:
     """Stop serving the website."""
-    await WEBSITE.put(services.operations.buckets, request.bucket, None, request.call)
+    await WEBSITE.put(operations.buckets, request.bucket, None, request.call)
     return _website_response(None)
 
 

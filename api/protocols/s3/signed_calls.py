@@ -21,6 +21,9 @@ from api.runtime.admission.documents import document_memory
 from api.runtime.http.messages import Request
 from cluster.errors import Refused
 
+_PAYLOAD_HEADERS = (HEADER, "x-amz-decoded-content-length")
+"""The headers that describe the signed body. They do not apply to the decoded body that the REST API reads."""
+
 
 @dataclass(frozen=True, slots=True)
 class RestSignatureAuthenticator:
@@ -36,7 +39,9 @@ class RestSignatureAuthenticator:
         if HEADER not in request.headers:  # generic SigV4 signers hash the body but do not send x-amz-content-sha256
             request = await self._add_payload_hash(request)
         sender = await self.authentication.authenticate_s3_control_request(request)
-        headers = request.headers
+        headers = {name: value for name, value in request.headers.items() if name not in _PAYLOAD_HEADERS}
+        if headers.get("content-encoding") == "aws-chunked":
+            del headers["content-encoding"]
         if (invocation := sdk_invocation_id(headers)) is not None:
             headers = {"idempotency-key": invocation, **headers}
         facts = partial(request_condition_keys, request, "", {}, sender.signature, time.time())

@@ -124,7 +124,7 @@ def _describe_operation(route: Route, content: dict[object, Json], error: type) 
         "parameters": [
             *(_describe_parameter(each, "path") for each in re.findall(r"\{(\w+)\}", route.path)),
             *(_describe_parameter(each, "query") for each in operation.query),
-            *(_describe_parameter(each, "header") for each in operation.headers),
+            *(_describe_parameter(each, "header") for each in operation.headers if "*" not in each),
         ],
         "responses": responses
         | {

@@ -51,7 +51,8 @@ def described[**P](
     * `action` is the IAM action that the caller needs. Without an action, only the root key may call the view.
     * `body` may be `Type | None` if the body is optional, and `returns` may be a tuple of alternatives.
     * `status` defaults to 200, or to 204 if nothing is returned.
-    * `query` and `headers` list parameter names, which `api.runtime.openapi.parameters` documents.
+    * `query` and `headers` list parameter names, which `api.runtime.openapi.parameters` documents. A header name with
+      `*` is a pattern, and is omitted from the OpenAPI document.
     * `tag` groups the operation in the OpenAPI document, and defaults to the group of its blueprint.
 
     `api.protocols.rest.authorization` explains the last three arguments, which only the REST API uses.

@@ -65,6 +65,7 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "wait": ("integer", "How many seconds to wait for a change, at most 50."),
     "written_after": ("string", "Only log lines that were written at or after this ISO 8601 time."),
     # request headers
+    "Content-Encoding": ("string", "The encoding of the content, which is stored and returned with the object."),
     "Content-MD5": ("string", "The MD5 of the body in Base64. On a mismatch nothing is stored."),
     "Idempotency-Key": (
         "string",
@@ -81,6 +82,10 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "X-Copy-Source": ("string", "The object to copy, as `BUCKET/KEY`. Send this header instead of a body."),
     "X-Copy-Source-Range": ("string", "The range of the source to copy, such as `bytes=0-1023`."),
     "X-Copy-Source-Version": ("string", "The version of the source to copy."),
+    "X-Metadata-Directive": (
+        "string",
+        "With `REPLACE`, a copy gets the metadata of the request instead of the source.",
+    ),
     "trilith-check-content": (
         "boolean",
         "Mark objects as `unreadable` if their data cannot currently be read from the disks.",
@@ -95,13 +100,18 @@ REQUIRED_PARAMETERS = frozenset({"action", "at", "from", "id", "key"})
 """The query parameters that are required on every route that accepts them."""
 
 NEW_OBJECT_HEADERS = (
-    "x-amz-storage-class",
-    "x-amz-server-side-encryption",
-    "x-amz-server-side-encryption-aws-kms-key-id",
+    *("x-amz-storage-class", "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"),
+    *("Content-Encoding", "x-amz-meta-*"),
 )
 """The headers of a request that creates an object or starts a multipart upload."""
 
-CONTENT_HEADERS = ("Content-MD5", "Repr-Digest", "X-Copy-Source", "X-Copy-Source-Version")
+DIGEST_HEADERS = ("Content-MD5", "Repr-Digest", "*digest", "x-amz-checksum-*", "x-amz-sdk-checksum-algorithm*")
+"""The headers with a digest of the request body."""
+
+CONTENT_HEADERS = (
+    *(*DIGEST_HEADERS, "X-Copy-Source", "X-Copy-Source-Version"),
+    *("x-copy-source-if-*", "x-amz-copy-source-server-side-encryption-customer-*"),
+)
 """The headers of a request that uploads or copies content."""
 
-CONDITIONS = ("If-Match", "If-None-Match")
+CONDITIONS = ("If-Match", "If-None-Match", "if-*modified-since")

@@ -5,7 +5,6 @@ authorized like a separate PutObject. The archive is therefore held in memory. A
 exceeded quota, fails the request but leaves the objects that were already stored.
 """
 
-import mimetypes
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext
 from copy import replace
@@ -34,6 +33,7 @@ from api.protocols.s3.protocol.responses import empty_response
 from api.protocols.s3.protocol.unsupported_headers import SNOWBALL, not_implemented_error
 from api.runtime.admission.documents import RequestBodyMemoryLimit
 from api.runtime.http.conditions import NO_CONDITION
+from api.runtime.http.content_types import guess_content_type
 from api.runtime.http.digests import ExpectedDigests
 from api.runtime.http.messages import ObjectOutcome, RequestLogFields, Response
 from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
@@ -207,8 +207,7 @@ def _member_headers(key: str, member: archives.ArchiveMember, request_headers: M
     Raises Refused (NotImplemented) for MinIO metadata that is not supported on individual files.
     """
     headers = {name: value for name, value in request_headers.items() if not name.startswith(_ARCHIVE_ONLY_HEADERS)}
-    kind, encoding = mimetypes.guess_file_type(key)
-    headers["content-type"] = kind if kind and not encoding else "application/octet-stream"
+    headers["content-type"] = guess_content_type(key)
     for record, value in member.records.items():
         if record.startswith("minio."):
             name = record.removeprefix(_METADATA_RECORD_PREFIX).lower()

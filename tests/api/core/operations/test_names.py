@@ -9,10 +9,10 @@ from hypothesis import strategies as st
 
 from api.core.operations.names import check_bucket_name, decode_key, is_possible_bucket_name
 from api.protocols.rest.cursors import Cursors
+from api.protocols.rest.digests import expected_digests
 from api.protocols.rest.headers import (
     COPY_SOURCE,
     STORED_HEADERS,
-    expected_digests,
     parse_copy_source_header,
     parse_object_metadata,
     parse_page_limit,
@@ -216,7 +216,6 @@ def test_only_headers_that_are_used_must_be_text() -> None:
             None,
             "e3b0c442",
         ),
-        ({"repr-digest": "sha-512=:AA==:"}, None, None),
     ],
 )
 def test_digests_are_read_from_all_their_headers(headers: dict[str, str], md5: str | None, sha256: str | None) -> None:
@@ -232,6 +231,8 @@ def test_digests_are_read_from_all_their_headers(headers: dict[str, str], md5: s
         {"content-md5": "AAAA"},
         {"content-md5": "not base64"},
         {"digest": "sha-256"},
+        {"repr-digest": "sha-512=:AA==:"},
+        {"repr-digest": "unixsum=:AA==:"},
         {"digest": "sha-256=AAAA"},
         {"repr-digest": "sha-256=47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU="},
         {"repr-digest": "sha-256=:AAAA:"},

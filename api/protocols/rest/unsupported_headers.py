@@ -1,0 +1,83 @@
+"""Refuses the headers that a view would ignore, although the client relies on their effect. Does no I/O.
+
+A view lists the headers that it honours in `@described(headers=...)`. Any other header that could change the result,
+such as a condition, a checksum or an `x-amz-` header, is refused. So a new S3 header is refused until a view lists it.
+"""
+
+import re
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from functools import lru_cache
+
+from api.runtime.openapi.parameters import DIGEST_HEADERS
+from cluster.errors import Refused
+
+_SIGNIFICANT_IN_READ = re.compile(
+    "x-amz-(?!meta-|checksum-mode$).*|x-(?:copy|minio)-.*|x-(?:http-)?method.*|x-metadata-directive"
+    "|x-trilith-(?:replica|original)|if-match|if-unmodified-since"
+)
+"""Matches the headers that could change the result of a GET or HEAD. `Range` and the conditions of a cache only save
+transfer, so a server may ignore them (RFC 9110 13.1, 14.2)."""
+
+_SIGNIFICANT_IN_WRITE = re.compile(
+    f"{_SIGNIFICANT_IN_READ.pattern}|x-amz-meta-.*|if-.*|(?:content-)?range|content-(?:encoding|md5)|(?:repr-|content-)?digest"
+)
+
+_ALWAYS_ACCEPTED = (
+    *("x-amz-security-token", "x-amz-date", "x-amz-user-agent", "x-amz-content-sha256"),
+    # These apply to every view that creates or reads content, and the `trilith` command sends them in all requests.
+    *("x-amz-server-side-encryption*", "x-amz-storage-class"),
+)
+
+_ALTERNATIVES = {
+    "x-amz-*object-lock-*": "in the REST API, use the routes /lock, /retention and /hold",
+    "x-amz-bypass-governance-retention": "in the REST API, use the query parameter bypass",
+    "x-amz-copy-source": "in the REST API, use X-Copy-Source",
+    "x-amz-metadata-directive": "in the REST API, use X-Metadata-Directive",
+    "x-amz-acl": "in the REST API, use the routes /access and /public",
+    "x-amz-tagging": "in the REST API, set tags with a transaction",
+}
+"""Maps a pattern for headers of the S3 API to the way in which the REST API does the same."""
+
+
+def refuse_unsupported_headers(method: str, headers: Mapping[str, str], honoured: tuple[str, ...]) -> None:
+    """Check that a request has no significant header except those that match the patterns in `honoured`. Raises Refused
+    (InvalidHeader, InvalidArgument) otherwise."""
+    for name in _unsupported_headers(method, honoured, *headers):
+        if (name, headers[name].lower()) == ("content-encoding", "identity"):
+            continue
+        if name == "content-range":  # RFC 9110 14.5
+            raise Refused(
+                "InvalidArgument", f"content-range is not allowed with {method}: nothing is written partially"
+            )
+        hints = [hint for pattern, hint in _ALTERNATIVES.items() if fnmatchcase(name, pattern)]
+        problem = f"works only in the S3 API; {hints[0]}" if hints else "is not supported in this request"
+        raise Refused(
+            "InvalidArgument" if name == "x-copy-source" else "InvalidHeader", f"header {name[:80]!r} {problem}"
+        )
+
+
+def refuse_headers(headers: Mapping[str, str], patterns: tuple[str, ...], reason: str) -> None:
+    """Check that no header matches one of the patterns. Otherwise raises Refused (InvalidHeader), whose message
+    continues with `reason`."""
+    for name in headers:
+        if _matches(name, patterns):
+            raise Refused("InvalidHeader", f"header {name[:80]!r} {reason}")
+
+
+def refuse_headers_that_contradict_copy(headers: Mapping[str, str]) -> None:
+    """Check that a copy has no digest of a body, and that an upload has no option of a copy."""
+    if "x-copy-source" in headers:
+        refuse_headers(headers, DIGEST_HEADERS, "verifies a request body, but a copy has none")
+    else:
+        refuse_headers(headers, ("x-copy-*", "x-amz-copy-*"), "needs the header X-Copy-Source")
+
+
+@lru_cache(maxsize=32)  # cached because a client sends the same header names with every request
+def _unsupported_headers(method: str, honoured: tuple[str, ...], *names: str) -> list[str]:
+    significant = _SIGNIFICANT_IN_READ if method in ("GET", "HEAD") else _SIGNIFICANT_IN_WRITE
+    return [name for name in names if significant.fullmatch(name) and not _matches(name, _ALWAYS_ACCEPTED + honoured)]
+
+
+def _matches(name: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(name, pattern.lower()) for pattern in patterns)
