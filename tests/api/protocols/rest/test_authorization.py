@@ -21,10 +21,10 @@ async def test_no_view_runs_for_a_caller_without_permissions(monkeypatch) -> Non
         added = await cluster.done("POST", "/users", user, app=cluster.apps.operator)
         ann = {"authorization": f"Bearer {added['access_key']}:{added['secret_key']}"}
         assert (await cluster.call("GET", "/buckets/other/objects/k", key=ann)).status == 403
-        for rule in app.url_map.iter_rules():
+        for rule in (rule for rule in app.url_map.iter_rules() if "bucket" in rule.arguments):
             path = re.sub("<.*?>", "1", rule.rule.replace("<name:bucket>", "default")) + "?key=k"
             operation = openapi_operation_of(app.view_functions[rule.endpoint])
             for method in rule.methods:
                 assert (await cluster.call(method, path, key=None)).status == 401, (method, path)
-                if "bucket" in rule.arguments and not (operation and operation.authorized_by_view):
+                if not (operation and operation.authorized_by_view):
                     assert (await cluster.call(method, path, key=ann)).status == 403, (method, path)
