@@ -12,7 +12,7 @@ const Replica = ({ replica: { state, fragment, disk, host, file, file_offset: of
   <li>
     <span>${fragment && `${fragment}: `}${disk ? `${disk} on ${host}` : "No disk"}
       <small>${reason ?? file}${packed && `, at byte ${offset}`}</small></span>
-    <${Badge} kind=${BADGES[state]}>${state}<//>
+    <div><${Badge} kind=${BADGES[state]}>${state}<//></div>
   </li>
 `;
 
