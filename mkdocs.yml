@@ -39,6 +39,7 @@ markdown_extensions:
 
 nav:
   - README.md
+  - tour.md
   - Tests:
       - python.md
   - One server:
