@@ -37,6 +37,10 @@ json_option = click.option("--json", "as_json", is_flag=True, callback=_remember
 plan_option = click.option(
     "--plan", "--dry-run", "-n", is_flag=True, help="Print what would happen, and change nothing."
 )
+allow_public_option = click.option(
+    "--allow-public", is_flag=True, help="Also copy private objects into a bucket that makes them public."
+)
+
 bypass_option = click.option(
     "--bypass", is_flag=True, help="Override governance retention, if your key has that permission."
 )

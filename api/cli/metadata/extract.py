@@ -8,7 +8,15 @@ import click
 
 from api.cli.metadata.backup import list_backups
 from api.cli.metadata.full_backup import cluster_key_file_option, open_backup, run_option
-from api.cli.options import BUCKET, TEXT, dir_option, json_option, load_cluster_config, version_option
+from api.cli.options import (
+    BUCKET,
+    TEXT,
+    allow_public_option,
+    dir_option,
+    json_option,
+    load_cluster_config,
+    version_option,
+)
 from api.cli.output import print_json, print_message
 from api.client.encryption import read_customer_key
 from api.client.names import Name, parse_name, parse_name_with_key
@@ -98,6 +106,7 @@ def ls(
 @run_option
 @version_option("Only this version of the key.")
 @click.option("--overwrite", is_flag=True, help="Also replace newer files, and objects that differ.")
+@allow_public_option
 @click.option(
     "--customer-key", type=_EXISTING_FILE, help="File with your own key of the objects (SSE-C), for a FOLDER."
 )
@@ -112,6 +121,7 @@ def get(
     run_name: str | None,
     version: str | None,
     overwrite: bool,
+    allow_public: bool,
     customer_key: Path | None,
     directory: str | None,
     cluster_key_file: Path | None,
@@ -143,7 +153,7 @@ def get(
             _write_object_to_stdout(saved, name, key)
             return
         if config and into:
-            done = restore_into_bucket(config, saved, name, into, overwrite=overwrite)
+            done = restore_into_bucket(config, saved, name, into, overwrite=overwrite, allow_public=allow_public)
         else:
             done = restore_to_folder(saved, name, Path(folder or ""), overwrite=overwrite, customer_key=key)
     if done.deleted and not (done.restored or done.present or done.newer or done.failed or done.versions):

@@ -5,6 +5,10 @@
 * A write always becomes the newest version of its key. So `plan_key_restore` writes only versions that are newer than
   all existing versions of the key. The only exception is the backup's current version, with `overwrite`.
 * Each write is conditional on the current object, so a client's concurrent write is never replaced by accident.
+* A write with the version id `null` deletes the key's null version. So if the bucket has versioning enabled and the key
+  has another null version, the write gets a new id.
+* A key is not restored if the bucket would open it to more anonymous requests than the backed-up bucket did, unless
+  `allow_public` is set.
 """
 
 import time
@@ -20,6 +24,9 @@ from blake3 import blake3
 from msgspec.structs import replace
 
 from api.client.names import Name
+from api.core.access.identities import bucket_rules
+from api.core.access.policies.anonymous_reads import AnonymousReads
+from api.core.access.policies.public_access import is_public
 from api.core.data.chunk_rows import IDS_PER_QUERY_MAX
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.readability import ReadabilityChecker
@@ -41,7 +48,7 @@ from metaraft.protocol.commands.objects import Condition, DeleteObject
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, ErasureCoded, Replicated, VersionSelector
 from metaraft.protocol.originals import ORIGINALS_LEVEL, OriginalAttributes
-from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import GetObject, ListedVersion, ListVersions
 from metaraft.protocol.results import ObjectDone
@@ -64,12 +71,17 @@ class KeyRestorePlan(NamedTuple):
 
 
 def plan_key_restore(
-    saved: list[ListedVersion], live: list[ListedVersion], *, overwrite: bool, began: float = inf
+    saved: list[ListedVersion],
+    live: list[ListedVersion],
+    *,
+    overwrite: bool,
+    began: float = inf,
+    versioned: bool = False,
 ) -> KeyRestorePlan | None:
     """Plan the restore of one key from its `saved` and `live` versions, both sorted newest first.
 
-    `began` is the revision at which the first attempt of this restore began. Returns None if the key has a different
-    object that must be kept.
+    `began` is the revision at which the first attempt of this restore began. `versioned` means that the bucket has
+    versioning enabled. Returns None if the key has a different object that must be kept.
     """
     known, there, current = {*map(_version_identity, saved)}, {*map(_version_identity, live)}, saved[0]
     markers = [*takewhile(lambda one: one.delete_marker and _version_identity(one) not in known, live)]
@@ -83,12 +95,13 @@ def plan_key_restore(
     if rest:
         after_ms = -1 if _version_identity(rest[0]) in known else rest[0].created_ms
         newer = takewhile(lambda one: _version_identity(one) not in there and one.created_ms > after_ms, saved)
-        null_ms = max((one.created_ms for one in rest if one.null), default=-1)
+        keeps_null = any(one.null and not one.delete_marker for one in rest) and (versioned or not overwrite)
+        null_ms = inf if keeps_null else max((one.created_ms for one in rest if one.null), default=-1)
         writes = [one for one in newer if not one.null or one.created_ms > null_ms]
         if not is_on_top and writes[:1] != [current]:
             if not overwrite:
                 return None
-            writes = [current] if current in missing else []
+            writes = [current] if current in missing and not (current.null and keeps_null) else []
     again = not (writes or is_on_top)
     is_hidden = not (writes or again or current.delete_marker)
     return KeyRestorePlan(writes[::-1], again, markers if is_hidden else [], len(missing) - len(writes))
@@ -99,7 +112,13 @@ def _version_identity(version: ListedVersion) -> tuple[str, int, str]:
 
 
 def restore_into_bucket(
-    config: Config, saved: BackupRunReader, name: Name, into: str, *, overwrite: bool = False
+    config: Config,
+    saved: BackupRunReader,
+    name: Name,
+    into: str,
+    *,
+    overwrite: bool = False,
+    allow_public: bool = False,
 ) -> Extracted:
     """Restore the objects that `name` selects into the bucket `into`, which is created if it is missing.
 
@@ -111,13 +130,17 @@ def restore_into_bucket(
     with connect(config) as cluster:
         cluster.call(cluster.client.require_level, ORIGINALS_LEVEL, "restoring a version with its original id and date")
         messages = _ensure_bucket(cluster, saved, source, into)
-        bucket = cluster.call(cluster.admin.meta.read, GetBucket(into)).bucket
+        access = cluster.call(cluster.admin.meta.read, GetBucketAccess(into))
+        bucket, reads = access.bucket, None
+        if not allow_public:
+            saved_rules = bucket_rules(saved.query(GetBucketAccess(name.bucket)))
+            reads = AnonymousReads(name.bucket, saved_rules), AnonymousReads(into, bucket_rules(access))
         command = repr((saved.run.name, name, bucket.bucket_id)).encode()
         record = config.path(config.run) / f"get-{blake3(command).hexdigest(16)}"
         began = _restore_start_revision(record, cluster.call(cluster.admin.read_space).revision)
         with closing(VersionWriter(cluster, saved, source, bucket)) as writer:
             done = saved.restore_keys(
-                keys, _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began).restore_key
+                keys, _KeyRestorer(cluster, saved, writer, name.bucket, bucket, overwrite, began, reads).restore_key
             )
         may_expire = bool(bucket.lifecycle and done.restored) and _has_lifecycle_rule(cluster, into, name.key)
     if not done.failed:
@@ -193,8 +216,15 @@ def _ensure_bucket(cluster: BlockingClusterConnection, saved: BackupRunReader, s
     cluster.call(meta.commit, command)
     if source.versioning != "off":
         cluster.call(meta.commit, SetVersioning(name, source.versioning))
-    smaller = [f"{name} uses this cluster's default number of copies, because its original protection needs more disks"]
-    return [f"the bucket {name} was created, without {lacks}", *smaller * (scheme != source.scheme)]
+    messages = [f"the bucket {name} was created, without {lacks}"]
+    if scheme != source.scheme:
+        messages.append(
+            f"{name} uses this cluster's default number of copies, because its original protection needs more disks"
+        )
+    rules = bucket_rules(cluster.call(meta.read, GetBucketAccess(name)))
+    if rules.policy is not None and is_public(rules.policy) and not rules.is_restricted_to_owner:
+        messages.append(f"{name} has the public policy that it had in the backup; `trilith policy remove` removes it")
+    return messages
 
 
 @dataclass(frozen=True)
@@ -206,6 +236,8 @@ class _KeyRestorer:
     bucket: Bucket
     overwrite: bool
     began: int
+    reads: tuple[AnonymousReads, AnonymousReads] | None
+    """The anonymous access in the backup and in the target bucket, or None if private objects may become public."""
 
     def restore_key(self, versions: list[ListedVersion]) -> KeyRestoreOutcome:
         key, by_revision = versions[0].key, {one.revision: one for one in versions}
@@ -222,11 +254,15 @@ class _KeyRestorer:
             for one in versions
             if _version_identity(one) in there
         )
-        if (plan := plan_key_restore(versions, live, overwrite=self.overwrite, began=self.began)) is None:
+        versioned = self.bucket.versioning == "enabled"
+        plan = plan_key_restore(versions, live, overwrite=self.overwrite, began=self.began, versioned=versioned)
+        if plan is None:
             return KeyRestoreOutcome("newer")
         writes = [(one, OriginalAttributes(version_id_of(one), one.created_ms, one.etag)) for one in plan.writes]
         if plan.again and not self._is_already_restored(current, live[0]):
             writes.append((current, OriginalAttributes("", time.time_ns() // 1_000_000, current.etag)))
+        for listed in [one for one, _ in writes] + [current] * bool(plan.markers):
+            self._require_no_exposure(by_revision[listed.revision], is_current=listed == current)
         newest: ListedVersion | ObjectDone | None = live[0] if live else None
         damage: Corrupt | Refused | None = None
         for listed, original in writes:
@@ -258,6 +294,21 @@ class _KeyRestorer:
         return KeyRestoreOutcome(
             "restored" if writes or plan.markers or healed else "present", len(writes), size, left_out
         )
+
+    def _require_no_exposure(self, listed: ListedVersion, *, is_current: bool) -> None:
+        """Raise Refused (WouldBePublic) if a saved version would be open to more anonymous requests once restored."""
+        if self.reads is None or listed.delete_marker:
+            return
+        (before, after), acl = self.reads, self.saved.version(self.source, listed).acl or ()
+        restored_acl = acl if self.writer.is_original_bucket else ()
+        if after.publicity(listed.key, restored_acl, is_current=is_current) > before.publicity(
+            listed.key, acl, is_current=is_current
+        ):
+            raise Refused(
+                "WouldBePublic",
+                f"{self.bucket.name} would make this object public, which it was not in the backup; restore it into "
+                "another bucket, or run `trilith backup get` with --allow-public",
+            )
 
     def _list_live_versions(self, key: str) -> list[ListedVersion]:
         query, found = ListVersions(self.bucket.name, key, limit=8), list[ListedVersion]()

@@ -83,7 +83,7 @@ class VersionWriter:
         self._cluster = cluster
         self._saved = saved
         self._bucket = bucket
-        self._is_original_bucket = (source.name, source.owner) == (bucket.name, bucket.owner)
+        self.is_original_bucket = (source.name, source.owner) == (bucket.name, bucket.owner)
         self._classes = cluster.call(cluster.admin.read_space).classes
         self._keys = KeyService(cluster.client, ReloadingSealer(config.path(config.identity.cluster_key)))
 
@@ -134,7 +134,7 @@ class VersionWriter:
 
     def _write(self, key: str, version: Version, original: OriginalAttributes, condition: Condition) -> ObjectDone:
         bucket, body = self._bucket, version.body
-        owner = version.owner if self._is_original_bucket else bucket.owner
+        owner = version.owner if self.is_original_bucket else bucket.owner
         if isinstance(body, DeleteMarker):
             return self.commit(DeleteObject(bucket.name, key, condition, owner=owner, original=original))
         encryption, new_key = self._cluster.call(self._choose_encryption, key, version)
@@ -154,7 +154,7 @@ class VersionWriter:
             owner=owner,
             condition=condition,
             tags=version.tags,
-            acl=version.acl if self._is_original_bucket else None,
+            acl=version.acl if self.is_original_bucket else None,
             lock=version.lock,
             encryption=encryption,
             storage_class=defined.storage_class.name if defined else "",

@@ -23,6 +23,7 @@ MEANINGS = """
 --admin-listen        | the address that the operator port binds        | autojoin backup edge init up
 --admin-port          | the number of the operator port                 | backup edge init recover up
 --all                 | all, not only the usual part                    | settings status target
+--allow-public        | copy private objects into a public bucket       | backup import
 --apis                | the number of API processes                     | backup init join server up
 --apply               | a file of `trilith apply` for each start        | autojoin server up
 --bucket              | the bucket that it is limited to                | group import key policy target trace user
@@ -48,7 +49,7 @@ MEANINGS = """
 --endpoint            | the URL to which the command sends requests     | *
 --expires             | how long a key, link or token is valid          | host key share user
 --follow              | go on with what is new                          | import logs
---force               | do what is otherwise refused | backup bucket disk host policy process recover resume target
+--force               | do what is otherwise refused | backup bucket disk host policy process recover resume sync target
 --from                | where the data comes from                       | backup recover
 --insecure-listen     | allow plain HTTP beyond loopback                | autojoin backup edge init up
 --jobs                | the number of transfers at a time               | export import put

@@ -206,6 +206,47 @@ async def test_only_a_lifecycle_rule_for_the_restored_keys_is_named(tmp_path):
         assert "may delete the objects again" in (await get(site, "default/t", "--into", "default"))["notes"][0]
 
 
+async def test_a_private_object_goes_into_a_public_bucket_only_if_allowed(tmp_path):
+    def publish(bucket, prefix):
+        allow = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject"}
+        policy = {"Statement": allow | {"Resource": f"arn:aws:s3:::{bucket}/{prefix}*"}}
+        s3.send_bytes("PUT", f"/{bucket}", json.dumps(policy).encode(), {"policy": ""}).body()
+
+    async with with_s3(tmp_path) as (site, s3):
+        await site.commit(SetVersioning("default", "enabled"))
+        await site.put("open", "wages")
+        await blocking(publish, "default", "open")
+        await site.add()
+        await site.delete("wages")
+        await site.cluster.done("PUT", "/buckets/site")
+        for bucket in ("site", "default"):
+            await blocking(publish, bucket, "")
+            failures = (await get(site, "default", "--into", bucket, code=8))["failures"]
+            assert [(one["key"], one["code"]) for one in failures] == [("wages", "WouldBePublic")]
+            assert (await site.cluster.get(f"/buckets/{bucket}/objects/wages")).status == 404
+            assert (await get(site, "default", "--into", bucket, "--allow-public"))["restored"] == 1
+
+
+async def test_a_bucket_with_versioning_loses_no_null_version(tmp_path):
+    async with with_s3(tmp_path) as (site, s3):
+        await site.cluster.done("PUT", "/buckets/other")
+        await site.cluster.put("/buckets/other/objects/a", b"only here")
+        await site.put("a")
+        await site.add()
+        await site.cluster.put("/objects/a", b"edited")
+        for bucket in ("default", "other"):
+            await site.commit(SetVersioning(bucket, "enabled"))
+        await site.commit(DeleteObject("other", "a"))
+        await get(site, "default", "--into", "other", code=8)
+        for bucket, body in (("default", b"edited"), ("other", b"only here")):
+            assert [(await get(site, "default", "--into", bucket, "--overwrite"))["versions"] for _ in range(2)] == [
+                1,
+                0,
+            ]
+            assert (await site.cluster.get(f"/buckets/{bucket}/objects/a")).body == body_of("a")
+            assert hashlib.sha256(body).hexdigest() in str(await blocking(history, s3, bucket))
+
+
 async def test_a_deleted_bucket_comes_back_without_its_links(tmp_path):
     async with with_s3(tmp_path) as (site, _):
         await site.cluster.done("PUT", "/buckets/shared")
