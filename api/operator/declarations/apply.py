@@ -81,6 +81,7 @@ class _DeclarationPlanner:
         self._site = site
         self._new: set[str] = set()
         self.steps: list[tuple[WriteFunction[Any], _TableEntry]] = []
+        self._last_steps: list[tuple[WriteFunction[Any], _TableEntry]] = []
         self.problems: list[str] = []
         self.found = ApplyResult()
 
@@ -100,6 +101,8 @@ class _DeclarationPlanner:
                 for part in entry.kind.parts:
                     with self._collecting_problems(str(entry)):
                         await self._apply_field_group(entry, part)
+                self.steps += self._last_steps
+                self._last_steps.clear()
         self.found.warnings += dict.fromkeys(self._site.warnings)
         for name in declaration.user if not self.problems else ():
             keys = (await self._site.read(ListAccessKeys(Entity("user", "", name)))).keys
@@ -135,7 +138,9 @@ class _DeclarationPlanner:
                 wanted = replace(table, **(given if part.only_given else before | given))
                 await part.write(self._site, name, wanted)
                 if (after := await part.read(self._site, name)) != before:
-                    self.steps.append((part.write, entry._replace(table=wanted)))
+                    self.steps.append((part.tighten or part.write, entry._replace(table=wanted)))
+                    if part.tighten is not None:
+                        self._last_steps.append((part.write, entry._replace(table=wanted)))
         if given and part.check is not None:
             await part.check(self._site, name, table)
         is_new = str(entry) in self._new

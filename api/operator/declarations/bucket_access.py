@@ -53,6 +53,11 @@ async def _write_public_access_block(site: TargetCluster, name: str, table: Buck
     await site.commit(SetBucketSetting(name, model.BUCKET_PUBLIC_ACCESS_BLOCK, value))
 
 
+async def _tighten_public_access_block(site: TargetCluster, name: str, table: BucketTable) -> None:
+    flags = (await _read_public_access_block(site, name))["block_public"] + (table.block_public or [])
+    await _write_public_access_block(site, name, BucketTable(block_public=flags))
+
+
 async def _read_acl(site: TargetCluster, name: str) -> Fields:
     rules, acl = await _read_access_rules(site, name), dict[str, list[Permission]]()
     names = {uri: group for group, uri in _GROUPS.items()} | {site.root: "*root"}
@@ -136,7 +141,7 @@ def _replace_policy_document(before: Policy | None, document: str | None, name: 
 
 
 PARTS = [
-    FieldGroup(_read_public_access_block, _write_public_access_block),
+    FieldGroup(_read_public_access_block, _write_public_access_block, tighten=_tighten_public_access_block),
     FieldGroup(_read_acl, _write_acl),
     FieldGroup(_read_policy, _write_policy, only_given=True, check=_check_access_mode),
 ]

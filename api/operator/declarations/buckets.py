@@ -129,7 +129,10 @@ async def _write_object_lock(site: TargetCluster, name: str, table: BucketTable)
         )
     if isinstance(lock, Lock):
         default = DefaultRetention("GOVERNANCE" if lock.mode == "governance" else "COMPLIANCE", lock.days, lock.years)
+    before = ((await site.get_bucket(name)).lock or BucketLock()).default
     await site.buckets.set_object_lock(name, BucketLock(default), site.new_call())
+    if before is not None and default is None:
+        site.warnings.append(f"`lock = true` removes the default retention of {name}, so new objects are not locked")
 
 
 async def _read_history_and_snapshots(site: TargetCluster, name: str) -> Fields:

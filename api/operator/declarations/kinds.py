@@ -19,12 +19,16 @@ class FieldGroup[T: Table]:
     `read` returns every field of the group, in one canonical spelling. `write` receives the resource's TOML table, in
     which omitted fields have their current values; with `only_given`, they stay unset. A group without `write` cannot
     be changed after the resource is created. `check` rejects a table that does not match the result of the dry run.
+
+    A group with `tighten` restricts what the later groups grant. `tighten` writes only its additional restrictions, and
+    `write` then runs last. So a resource never allows more in between than it does before or after.
     """
 
     read: Callable[[TargetCluster, str], Awaitable[Fields]]
     write: WriteFunction[T] | None = None
     only_given: bool = False
     check: WriteFunction[T] | None = None
+    tighten: WriteFunction[T] | None = None
 
 
 @dataclass(frozen=True, slots=True)

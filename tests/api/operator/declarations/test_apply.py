@@ -9,7 +9,7 @@ import pytest
 from api.client.http import Client
 from api.operator.declarations.file.reading import read_declaration
 from cluster.errors import Refused
-from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.buckets import SetBucketSetting, SetVersioning
 from tests.api.cli.served import commands
 from tests.api.operator.declarations.sites import running_site
 from tests.api.users import add, operator
@@ -245,3 +245,35 @@ async def test_an_access_mode_that_other_rules_defeat_is_refused(tmp_path, prese
         assert f"is not {mode}" in (await site.apply(text, code=1)).stderr
         assert await site.export() == before
         assert "warning" not in (await site.apply(text + remedy)).stderr
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ('access = "public-read"\nblock_public = ["policies"]', 'access = "private"\nblock_public = ["acls"]'),
+        ('access = "private"', 'access = "public-read"\nblock_public = ["policies"]'),
+    ],
+)
+async def test_a_bucket_is_not_public_between_two_private_states(tmp_path, monkeypatch, before, after):
+    async with running_site(tmp_path) as site:
+        await site.cluster.put("/objects/a", b"private")
+        await site.apply(f"[bucket.default]\n{before}")
+        commit, statuses = site.cluster.apps.meta.commit, set()
+
+        async def reading_after(command, **options):
+            result = await commit(command, **options)
+            if isinstance(command, SetBucketSetting):
+                statuses.add((await site.cluster.call("GET", "/default/a", key=None)).status)
+            return result
+
+        monkeypatch.setattr(site.cluster.apps.meta, "commit", reading_after)
+        await site.apply(f"[bucket.default]\n{after}")
+        assert statuses == {403}
+        assert "nothing to change" in (await site.apply(f"[bucket.default]\n{after}")).stdout
+
+
+@pytest.mark.exhaustive
+async def test_the_plan_warns_before_a_default_retention_is_removed(tmp_path):
+    async with running_site(tmp_path) as site:
+        await site.apply('[bucket.vault]\nversioning = true\nlock = { mode = "compliance", days = 30 }')
+        assert "removes the default retention" in (await site.apply("[bucket.vault]\nlock = true", "--plan")).stderr
