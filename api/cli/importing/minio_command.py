@@ -11,7 +11,7 @@ import click
 
 from api.cli.importing.printing import print_import_plan, print_report_and_set_exit_code, with_progress_output
 from api.cli.importing.s3_command import jobs_option
-from api.cli.options import cluster_connection_options, plan_option
+from api.cli.options import allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, existing_cluster_directory, find_connection_settings
 from api.client.ports import find_operator_port_settings
@@ -47,6 +47,7 @@ _FOLDERS_MAX = 4096
 @click.option("--no-users", is_flag=True, help="Do not import users, groups, policies and keys.")
 @plan_option
 @click.option("--tags", is_flag=True, help="Also update the tags and locks of objects that were already copied.")
+@allow_public_option
 @jobs_option
 @click.option("--operator-endpoint", help="URL of the operator port, if a proxy serves it at a different URL.")
 @cluster_connection_options
@@ -56,6 +57,7 @@ def minio(
     no_users: bool,
     plan: bool,
     tags: bool,
+    allow_public: bool,
     jobs: int,
     operator_endpoint: str | None,
     directory: str | None,
@@ -75,7 +77,7 @@ def minio(
     volume, buckets = Volume(given := _expand_folder_ranges(folders), os.environ), tuple(dict.fromkeys(buckets))
     if unknown := {*buckets}.difference(volume.buckets()):
         raise click.UsageError(f"MinIO's folders have no bucket {min(unknown)!r}")
-    options = Options(jobs=jobs, tags=tags)
+    options = Options(jobs=jobs, tags=tags, allow_public=allow_public)
     if plan:
         cluster, reason = _find_cluster_for_plan(directory, endpoint)
         planned = plan_import(make_volume_source(volume), cluster, buckets, options)

@@ -6,7 +6,7 @@ import os
 import click
 
 from api.cli.importing.printing import print_report_and_set_exit_code, run_import_and_print_result, with_progress_output
-from api.cli.options import BUCKET, cluster_connection_options, plan_option
+from api.cli.options import BUCKET, allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
 from api.migration.importing.follow import follow_source
@@ -45,6 +45,7 @@ jobs_option = click.option(
         "Copies are then verified by reading the source twice."
     ),
 )
+@allow_public_option
 @jobs_option
 @click.option(
     "--keys-file",
@@ -61,6 +62,7 @@ def s3(
     follow: bool,
     tags: bool,
     opaque_etags: bool,
+    allow_public: bool,
     jobs: int,
     keys_file: str | None,
     directory: str | None,
@@ -78,7 +80,7 @@ def s3(
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
     bucket_endpoints: dict[str, BucketEndpoint] = {}
     source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, bucket_endpoints))
-    options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags)
+    options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags, allow_public=allow_public)
     if plan or not follow:
         run_import_and_print_result(source, access, buckets, options, plan=plan, as_json=as_json)
         return

@@ -7,6 +7,7 @@ copied in parallel. A bucket that fails is added to the report, and the import c
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import cache, partial
 from itertools import takewhile
@@ -21,16 +22,24 @@ from api.migration.importing.alignment import (
     has_original_id_and_date,
     lost_features_record_id,
     pair_versions_with_copies,
+    source_record_id,
 )
 from api.migration.importing.attempts import FATAL_CODES
 from api.migration.importing.batches import SmallObjectBatcher
 from api.migration.importing.behaviour import drops_leading_slashes
 from api.migration.importing.changes import ChangedKeys
+from api.migration.importing.exposure import ExposureCheck
 from api.migration.importing.inventory import AddedVersion, Inventory
 from api.migration.importing.key_copy import KeyCopier
-from api.migration.importing.listing import Versions, list_cluster_versions, list_key_versions, list_keys_with_versions
+from api.migration.importing.listing import (
+    Versions,
+    list_buckets_with_dates,
+    list_cluster_versions,
+    list_key_versions,
+    list_keys_with_versions,
+)
 from api.migration.importing.metadata import describe_unreadable_metadata
-from api.migration.importing.record import ImportRecord
+from api.migration.importing.record import CopiedSetting, ImportRecord
 from api.migration.importing.report import NAMES_MAX, ObjectCounts, Report
 from api.migration.importing.settings import SettingsCopier, get_versioning
 from api.migration.importing.source import is_from_source
@@ -41,6 +50,13 @@ from cluster.errors import Corrupt, Refused, TrilithError
 
 NEW_IDS_NOTICE = "the copies get new version ids and dates, and trigger event notifications"
 LOST_IDS_FEATURE = "the ids or dates of versions, which their copies do not have"
+
+_EXPOSURE_REASON = (
+    "the bucket's policy in this cluster would make this object public, but the source does not; "
+    "make the bucket private, or pass --allow-public"
+)
+_CREATION_DATE = "creation date"
+"""The name under which the import record stores the date on which a bucket was created at the source."""
 
 _SMALL_BYTES_MAX = 128 * 1024
 _INDIVIDUAL_KEYS_LIMIT_MIN = 1000
@@ -140,6 +156,9 @@ class Import:
     `tags`, the pass also requests the tags that are not listed. Tags and locks that differ are updated if `tags` or
     `deletes` is set, and are otherwise reported.
 
+    A key is not copied if this cluster would open it to more anonymous requests than the source does, unless
+    `allow_public` is set.
+
     `opaque_etags` is passed to `Transfer`. A pass that compares only the changed keys requires a `tally`.
     """
 
@@ -153,6 +172,7 @@ class Import:
     deletes: bool = False
     tags: bool = False
     opaque_etags: bool = False
+    allow_public: bool = False
     mover: SourceRemover | None = None
 
     def __post_init__(self) -> None:
@@ -160,6 +180,7 @@ class Import:
         self._results_by_bucket: dict[str, _BucketResults] = {}
         # The failed or conflicting keys in the batch that is being copied and then removed from the source.
         self._unresolved_keys: set[str] = set()
+        self._creation_dates: dict[str, str] = {}
         self.completed_passes = 0
         """How many times the import has gone through all its buckets."""
 
@@ -207,6 +228,8 @@ class Import:
         if current is None:
             self.record.forget_bucket(name)
             self.target.call("PUT", s3_path(name)).body()
+        if inventory.only is None:
+            self._forget_copies_of_replaced_bucket(inventory)
         self.report.failed.extend(inventory.damaged)
         kept = self._settings.choose_versioning(name, state, current or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
@@ -256,6 +279,38 @@ class Import:
         if not inventory.notes and not inventory.damaged.count:
             self._results_by_bucket[name] = findings
 
+    def _forget_copies_of_replaced_bucket(self, inventory: Inventory) -> None:
+        """If the source has a new bucket under the same name, treat the earlier copies and settings as a client's.
+
+        That happens if the source has started without its drives, and an application has created the bucket again. Some
+        stores change a bucket's creation date with its settings, so the bucket must also lack all copied versions.
+        """
+        name, copies = inventory.bucket, self.record.scan(inventory.bucket)
+        known = self.record.get_setting(name, _CREATION_DATE)
+        is_unrelated = self.record.has_copies(name) and not any(
+            source_record_id(version) in copies(key).values() for key, versions in inventory for version in versions
+        )
+        if known is not None and not is_unrelated:
+            return
+        if is_unrelated or name not in self._creation_dates:
+            self._creation_dates[name] = ""
+            with suppress(Refused, Corrupt):  # the access key may not be allowed to list buckets
+                self._creation_dates |= list_buckets_with_dates(self.source)
+        if not (date := self._creation_dates[name]):
+            return
+        if known is not None and known.source != date:
+            self.record.forget_bucket(name)
+            self.report.settings.append(
+                f"{name}: the bucket was created again at the source, so the earlier copies and settings are kept"
+            )
+        self.record.set_setting(name, _CREATION_DATE, CopiedSetting(date, date))
+
+    def _prepare_exposure_check(self, inventory: Inventory) -> ExposureCheck | None:
+        """Return the check for the keys that are copied into a bucket, or None if they need no check."""
+        if self.allow_public or self.mover is not None:
+            return None
+        return self._settings.prepare_exposure_check(inventory.bucket, partial(self._find_non_imported_key, inventory))
+
     def _copy_objects(
         self,
         inventory: Inventory,
@@ -273,6 +328,7 @@ class Import:
         if self.tally is not None:
             total.add(self.tally.pop_version_counts(name, inventory.only), -1)
         drops_slashes = cache(partial(drops_leading_slashes, self.target, name))
+        exposure = cache(partial(self._prepare_exposure_check, inventory))
         count, is_changed, checks_permissions = ObjectCounts(), False, not findings.notes
         batches = SmallObjectBatcher(
             lambda versions: self.workers.submit_large_job(partial(copier().copy_batch, versions))
@@ -295,6 +351,9 @@ class Import:
                     f"{name}/{key}",
                     "this cluster does not accept keys with a leading slash while the setting s3.like_minio is on",
                 )
+                self._mark_key_failed_or_conflicting(name, key)
+            elif difference.missing and (check := exposure()) is not None and check.would_expose(key, there):
+                report.add_failed_item(f"{name}/{key}", _EXPOSURE_REASON)
                 self._mark_key_failed_or_conflicting(name, key)
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)

@@ -3,7 +3,7 @@
 Only actions or entire rules are omitted, never a condition. So the copied rules delete no more than the originals.
 """
 
-from api.core.operations.lifecycle.configuration import Configuration, Rule
+from api.core.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
 from api.protocols.s3.formats.lifecycle import ROOT, parse_configuration, write_configuration
 from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
@@ -42,6 +42,55 @@ def filter_supported_rules(document: bytes, *, transitions: bool = True) -> tupl
             rules += _parse_rule(node)
         lines += (f"lifecycle rule {name!r}: {why}" for why in left_out)
     return write_configuration(Configuration(tuple(rules))) if rules else b"", lines
+
+
+def without_additional_expiry(document: bytes, other: bytes) -> tuple[bytes, list[str]]:
+    """Remove the rules of a valid configuration that can delete a version which `other` would still keep.
+
+    Returns the remaining configuration, which is empty if no rule is left, and the ids of the removed rules.
+    """
+    rules, others = (parse_configuration(xml.parse(one, ROOT)).rules if one else () for one in (document, other))
+    removed = [rule.id for rule in rules if _can_delete_more(rule, others)]
+    rest = tuple(rule for rule in rules if rule.id not in removed)
+    return write_configuration(Configuration(rest)) if rest else b"", removed
+
+
+def _can_delete_more(rule: Rule, others: tuple[Rule, ...]) -> bool:
+    if rule.status != "Enabled":
+        return False
+    wider = [one for one in others if one.status == "Enabled" and _selects_all_objects_of(one, rule)]
+    current, noncurrent = rule.expiration or Expiration(), rule.noncurrent_version_expiration
+    if (current.days or current.date) and not any(_expires_as_early(one.expiration, current) for one in wider):
+        return True
+    return noncurrent is not None and not any(
+        _expires_noncurrent_as_early(one.noncurrent_version_expiration, noncurrent) for one in wider
+    )
+
+
+def _selects_all_objects_of(wide: Rule, narrow: Rule) -> bool:
+    outer, inner = wide.scope, narrow.scope
+    return (
+        (inner.prefix or "").startswith(outer.prefix or "")
+        and set(outer.tags) <= set(inner.tags)
+        and outer.object_size_greater_than in (None, inner.object_size_greater_than)
+        and outer.object_size_less_than in (None, inner.object_size_less_than)
+    )
+
+
+def _expires_as_early(one: Expiration | None, other: Expiration) -> bool:
+    if one is None:
+        return False
+    return bool(
+        (one.days and other.days and one.days <= other.days) or (one.date and other.date and one.date <= other.date)
+    )
+
+
+def _expires_noncurrent_as_early(one: NoncurrentExpiration | None, other: NoncurrentExpiration) -> bool:
+    return (
+        one is not None
+        and (one.noncurrent_days or 0) <= (other.noncurrent_days or 0)
+        and (one.newer_noncurrent_versions or 0) <= (other.newer_noncurrent_versions or 0)
+    )
 
 
 def _parse_rule(rule: xml.Node) -> tuple[Rule, ...]:

@@ -129,8 +129,14 @@ def is_minio(client: S3Client, bucket: str) -> bool:
 def list_buckets(client: S3Client) -> Iterator[str]:
     """Yield the names of all buckets. Raises Corrupt (BadListing) if the response is invalid, and the errors of the
     source."""
+    return (name for name, _ in list_buckets_with_dates(client))
+
+
+def list_buckets_with_dates(client: S3Client) -> Iterator[tuple[str, str]]:
+    """Yield the name and the creation date of each bucket. The date is empty if it is unknown. Raises as
+    `list_buckets`."""
     if isinstance(client, DirectLister):
-        yield from client.buckets()
+        yield from ((name, "") for name in client.buckets())
         return
     query: dict[str, str] = {}
     while True:
@@ -149,7 +155,7 @@ def list_buckets(client: S3Client) -> Iterator[str]:
             raise Corrupt("BadListing", f"{message}; the URL must be the source's S3 endpoint, without a bucket name")
         found = page.find("Buckets")
         for bucket in () if found is None else found.children:
-            yield bucket.value("Name") or ""
+            yield bucket.value("Name") or "", bucket.value("CreationDate") or ""
         if not (token := page.value("ContinuationToken")):
             return
         if token == query.get("continuation-token"):

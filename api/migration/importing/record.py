@@ -86,6 +86,9 @@ class ImportRecord(LockedDatabase):
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
         return dict(self.execute(query, bucket, key))
 
+    def has_copies(self, bucket: str) -> bool:
+        return bool(self.execute("SELECT 1 FROM copied WHERE bucket = ? LIMIT 1", bucket))
+
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
         """Return a faster variant of `get_copies` for one bucket, which must be called with keys in ascending order.
 
@@ -130,7 +133,7 @@ class ImportRecord(LockedDatabase):
         self.execute(statement, bucket, key, copy, source)
 
     def forget_bucket(self, bucket: str) -> None:
-        """Remove the recorded copies and settings of a bucket that has been deleted."""
+        """Remove the recorded copies and settings of a bucket that has been deleted in either store."""
         self.execute("DELETE FROM copied WHERE bucket = ?", bucket)
         self.execute("DELETE FROM settings WHERE bucket = ?", bucket)
 

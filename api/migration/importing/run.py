@@ -52,7 +52,7 @@ class Options:
     * `jobs` is the number of objects that are copied concurrently.
     * `small_jobs` is the corresponding number for small objects, whose concurrent writes share metadata syncs.
     * `follows` deletes what the source deletes, and allows passes that compare only the changed keys.
-    * `tags` and `opaque_etags` are described in `Import`.
+    * `tags`, `opaque_etags` and `allow_public` are described in `Import`.
     * `record` is a folder for the import record, instead of the user's state folder.
     * `progress` is called with a progress line every `progress_s` seconds.
     """
@@ -62,6 +62,7 @@ class Options:
     follows: bool = False
     tags: bool = False
     opaque_etags: bool = False
+    allow_public: bool = False
     record: Path | None = None
     progress: Callable[[str], None] | None = None
     progress_s: float = 60.0
@@ -199,6 +200,7 @@ def open_import(
             deletes=options.follows,
             tags=options.tags,
             opaque_etags=options.opaque_etags,
+            allow_public=options.allow_public,
             mover=options.mover,
         )
 

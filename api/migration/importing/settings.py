@@ -3,7 +3,8 @@
 * An import overwrites a setting only if it has the default value of a new bucket, or still has the value that an import
   gave it (`ImportRecord`).
 * While a bucket has objects that were not imported, an import neither makes the bucket public nor adds lifecycle rules
-  to it.
+  that delete more than its current rules.
+* An import does not make a bucket more public than the source's bucket is in effect.
 * The report gives the reason for each setting that these rules protect, or that this cluster rejects.
 
 Settings are compared by their normalized values (`normalize_setting`), because stores format the same document
@@ -24,7 +25,15 @@ from api.core.access.policies.document import parse as parse_policy
 from api.core.access.policies.minio import strip_dialect_element
 from api.core.access.policies.public_access import is_public
 from api.migration.importing import behaviour, lifecycle
+from api.migration.importing.exposure import (
+    RESTRICTS_POLICY,
+    ExposureCheck,
+    anonymous_reads,
+    find_key_private_at_source,
+    refuses_anonymous_request,
+)
 from api.migration.importing.inventory_configurations import copy_inventories
+from api.migration.importing.listing import list_objects
 from api.migration.importing.record import CopiedSetting, ImportRecord
 from api.migration.importing.report import add_kms_advice
 from api.migration.importing.source_settings import (
@@ -47,6 +56,7 @@ from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.operations import OPERATIONS
 from cluster.errors import Corrupt, Refused
 from cluster.text import human_bytes
+from metaraft.protocol.iam.model import ALL_USERS
 from metaraft.protocol.locks import BucketLock
 
 type Versioning = Literal["", "Enabled", "Suspended"]
@@ -105,7 +115,49 @@ class SettingsCopier:
             behaviour.describe_behaviour_differences(self._source, self._target, bucket, is_open=is_open)
         )
         self.differences |= dict.fromkeys(found.differences)
+        self.differences |= dict.fromkeys(self._describe_additional_expiry(bucket, found))
         return found
+
+    def _describe_additional_expiry(self, bucket: str, found: SourceSettings) -> Iterator[str]:
+        """Yield a report line if lifecycle rules that were set in this cluster can delete what the source keeps."""
+        with contextlib.suppress(Refused):
+            document = self._fetch_target_document(bucket, "lifecycle")
+            copied = self._record.get_setting(bucket, "lifecycle")
+            if document and (copied is None or copied.copy != normalize_setting("lifecycle", document)):
+                _, rules = lifecycle.without_additional_expiry(document, found.documents.get("lifecycle", b""))
+                yield from (
+                    f"{bucket}: the lifecycle rule {rule!r} of this cluster can delete imported objects that the "
+                    "source keeps, because it counts from their original dates"
+                    for rule in rules
+                )
+
+    def prepare_exposure_check(
+        self, bucket: str, find_non_imported_key: Callable[[], str | None]
+    ) -> ExposureCheck | None:
+        """Return the check for the objects that are about to be copied into a bucket, or None if it has no policy.
+
+        If the source has changed a policy that an import has copied, the settings are copied first, so that the old
+        policy does not apply to the new objects.
+        """
+        try:
+            policy = self._fetch_target_document(bucket, "policy")
+        except Refused:  # the access key may not read the policy
+            return None
+        if not policy:
+            return None
+        found = read_settings(self._source, bucket)
+        wanted, block = found.documents.get("policy", b""), _source_block(found)
+        block_here = self._current_setting_value(bucket, PUBLIC_ACCESS_BLOCK)
+        is_changed = (normalize_setting("policy", wanted), RESTRICTS_POLICY in block) != (
+            normalize_setting("policy", policy),
+            RESTRICTS_POLICY in block_here,
+        )
+        if is_changed and self._record.get_setting(bucket, "policy") is not None:
+            list(self.copy(bucket, find_non_imported_key))  # the call after the objects reports the same lines
+            policy = self._fetch_target_document(bucket, "policy")
+            block_here = self._current_setting_value(bucket, PUBLIC_ACCESS_BLOCK)
+        here, there = anonymous_reads(bucket, policy, block_here), anonymous_reads(bucket, wanted, block)
+        return ExposureCheck(self._source, bucket, here, there)
 
     def describe_uncopyable_settings(self, bucket: str) -> Iterator[str]:
         """Yield a report line for each setting of the source bucket that an import cannot copy."""
@@ -155,10 +207,11 @@ class SettingsCopier:
         found = self._read_source_settings(bucket)
         if "inventory" in found.documents:
             self._inventories[bucket] = found.documents.pop("inventory")
+        lacks_policy = False
         for name, setting in SETTINGS.items():
             try:
                 if name in found.documents:
-                    why = self._store_setting(bucket, name, found.documents[name], find_non_imported_key)
+                    why = self._store_setting(bucket, name, found.documents[name], found, find_non_imported_key)
                 elif setting.title in found.unreadable:
                     why = ""
                 else:
@@ -170,10 +223,13 @@ class SettingsCopier:
             except Refused as error:
                 why = add_kms_advice(server_reason_of(error))
             if why:
+                lacks_policy |= name == "policy"
                 yield f"{bucket}: {setting.title}: {why}"
         if found.acl is not None:
-            block = normalize_setting(PUBLIC_ACCESS_BLOCK, found.documents.get(PUBLIC_ACCESS_BLOCK, b""))
-            yield from self._copy_acl(bucket, found.acl, block, find_non_imported_key)
+            lacks_denial = lacks_policy and b'"Deny"' in found.documents.get("policy", b"")
+            yield from self._copy_acl(
+                bucket, found.acl, _source_block(found), find_non_imported_key, lacks_denial=lacks_denial
+            )
         if "the quota" not in found.unreadable and (why := self._copy_quota(bucket, found.quota_bytes)):
             yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
         yield from _describe_omitted_parts(bucket, found)
@@ -248,7 +304,12 @@ class SettingsCopier:
         return wanted == current_value or copied == entry
 
     def _store_setting(
-        self, bucket: str, name: str, document: bytes, find_non_imported_key: Callable[[], str | None]
+        self,
+        bucket: str,
+        name: str,
+        document: bytes,
+        found: SourceSettings,
+        find_non_imported_key: Callable[[], str | None],
     ) -> str:
         """Store a setting in this cluster. Return why it was not stored, or an empty string."""
         if name in _UNSUPPORTED:
@@ -262,13 +323,21 @@ class SettingsCopier:
             return _NOT_OVERWRITTEN_MESSAGE
         if _can_make_objects_public(bucket, name, document, current) and (key := find_non_imported_key()) is not None:
             return _public_exposure_warning(key)
-        # Lifecycle rules that an import has already set are always updated, because the source's rules may have been
-        # changed to delete less.
-        if name == "lifecycle" and not current and (key := find_non_imported_key()) is not None:
-            return (
-                f"the rules could delete objects that were not imported, such as {key!r}; if that is acceptable, "
-                "set them manually"
-            )
+        if why := self._why_more_public_than_source(bucket, name, found, current):
+            return why
+        if name == "lifecycle":
+            rest, rules = lifecycle.without_additional_expiry(document, self._fetch_target_document(bucket, name))
+            if not current and (key := find_non_imported_key()) is not None:
+                return _expiry_warning("the rules", key)
+            if rules and (key := find_non_imported_key()) is not None:
+                # The other rules still replace the imported ones, because the source may also have stopped deleting
+                # some objects.
+                why = (
+                    self._store_setting(bucket, name, rest, found, find_non_imported_key)
+                    if rest
+                    else self._remove_copied_setting(bucket, name)
+                )
+                return why or _expiry_warning(f"the rules {', '.join(map(repr, rules))}", key)
         try:
             self._target.send_bytes("PUT", s3_path(bucket), document, {name: ""}).body()
         except Refused as error:
@@ -279,7 +348,7 @@ class SettingsCopier:
                     self._refused[bucket, name] = document, server_reason_of(error)
                 raise
             rest, _ = lifecycle.filter_supported_rules(document, transitions=False)
-            failed = self._store_setting(bucket, name, rest, find_non_imported_key) if rest else ""
+            failed = self._store_setting(bucket, name, rest, found, find_non_imported_key) if rest else ""
             self._refused[bucket, name] = (
                 document,
                 failed or f"their transitions were left out: {server_reason_of(error)}",
@@ -289,6 +358,30 @@ class SettingsCopier:
         # back.
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._current_setting_value(bucket, name)))
+        return ""
+
+    def _why_more_public_than_source(self, bucket: str, name: str, found: SourceSettings, current: str) -> str:
+        """Return why copying a setting would open the bucket more than it is open at the source, or an empty string."""
+        policy, restricts = found.documents.get("policy", b""), RESTRICTS_POLICY in _source_block(found)
+        if name == PUBLIC_ACCESS_BLOCK and RESTRICTS_POLICY in current and not restricts:
+            here = self._fetch_target_document(bucket, "policy")
+            if _is_policy_public(bucket, here) and normalize_setting("policy", here) != normalize_setting(
+                "policy", policy
+            ):
+                return "it would enable a public policy that the source does not have"
+        if name != "policy" or not policy:
+            return ""
+        block = self._current_setting_value(bucket, PUBLIC_ACCESS_BLOCK)
+        if restricts and RESTRICTS_POLICY not in block and _is_policy_public(bucket, policy):
+            return "the source disables this public policy with a public access block, which this cluster lacks"
+        keys = (one.key for one in list_objects(self._target, bucket))
+        if _is_policy_public(bucket, policy) and (
+            key := find_key_private_at_source(self._source, bucket, anonymous_reads(bucket, policy, block), keys)
+        ):
+            return (
+                f"it would make {key!r} public, but the source refuses to serve that object without a key; if it may "
+                "be public, set the policy manually"
+            )
         return ""
 
     def _describe_leftover_setting(self, bucket: str, name: str) -> str:
@@ -317,13 +410,22 @@ class SettingsCopier:
     # ---- the access control list
 
     def _copy_acl(
-        self, bucket: str, acl: Acl, source_block: str, find_non_imported_key: Callable[[], str | None]
+        self,
+        bucket: str,
+        acl: Acl,
+        source_block: str,
+        find_non_imported_key: Callable[[], str | None],
+        *,
+        lacks_denial: bool,
     ) -> Iterator[str]:
         """Copy the ACL grants to groups, such as AllUsers and AuthenticatedUsers. Yield a report line if they were not
-        copied."""
+        copied. `lacks_denial` means that the source's policy has a Deny, and was not copied."""
         to_groups = [grant for grant in acl.grants if grant[0].startswith(GROUP_URI_PREFIX)]
         try:
-            why = self._set_acl(bucket, to_groups, source_block, find_non_imported_key)
+            if to_groups and lacks_denial:
+                why = "the source limits these grants with its policy, which was not copied"
+            else:
+                why = self._set_acl(bucket, to_groups, source_block, find_non_imported_key)
         except Refused as error:
             why = server_reason_of(error)
         if why:
@@ -353,6 +455,10 @@ class SettingsCopier:
             return _NOT_OVERWRITTEN_MESSAGE
         if (key := find_non_imported_key()) is not None:
             return _public_exposure_warning(key)
+        if {(ALL_USERS, "READ"), (ALL_USERS, "FULL_CONTROL")} & {*grants} and refuses_anonymous_request(
+            self._source, "GET", s3_path(bucket), {"max-keys": "1"}
+        ):
+            return "it would let everybody list the bucket, but the source refuses to list it without a key"
         if why := self._allow_public_acls(bucket, source_block):
             return why
         headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
@@ -402,6 +508,17 @@ def _describe_omitted_parts(bucket: str, found: SourceSettings) -> Iterator[str]
     for code in sorted(set(found.unreadable.values())):
         titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
         yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
+
+
+def _expiry_warning(rules: str, key: str) -> str:
+    return (
+        f"{rules} could delete objects that were not imported, such as {key!r}; if that is acceptable, "
+        "set them manually"
+    )
+
+
+def _source_block(found: SourceSettings) -> str:
+    return normalize_setting(PUBLIC_ACCESS_BLOCK, found.documents.get(PUBLIC_ACCESS_BLOCK, b""))
 
 
 def _public_exposure_warning(key: str) -> str:
