@@ -10,6 +10,8 @@ from typing import NamedTuple
 
 COPY_FILE = "cluster.copy"
 """The file that holds a backup copy of the host's configuration, keys and state records, in each folder of a server."""
+BACKUP_FOLDER = "trilith-backup"
+"""The subfolder of a backup destination that holds all backup files. Nothing outside it is touched."""
 MINIO_CONFIG_FILE = "minio-config.json"
 """The file that stores the settings made with `mc admin config` (`api.operator.minio.config.stored`)."""
 RETIRED_FILE = "credentials.retired"

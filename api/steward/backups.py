@@ -15,6 +15,7 @@ import trio
 
 from api.runtime.workers.worker import Worker
 from cluster.config import Config
+from cluster.host_files import BACKUP_FOLDER
 from cluster.local.hosts import own_host_address
 from cluster.log import get_logger
 from cluster.process import make_parent_death_hook
@@ -22,9 +23,6 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.backups import DESTINATIONS_MAX, RETRY_MS, RETRY_MS_MAX, BackupRecord
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
-
-ROOT = "trilith-backup"
-"""The subfolder of a backup destination that holds all backup files. Nothing outside it is touched."""
 
 POLL_S = 5.0
 """How often a steward checks for backup runs that are due."""
@@ -112,7 +110,7 @@ def host_name(config: Config) -> str:
 def backup_start_delay_s(record: BackupRecord, host: str) -> float:
     """Return how long this host should wait before it starts a due backup, so that another host can start it first.
     Blocks if the destination's file system hangs."""
-    if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, ROOT)):
+    if os.path.isabs(record.destination) and not os.path.isdir(os.path.join(record.destination, BACKUP_FOLDER)):
         has_lost_it = record.good is not None and record.good.host == host
         return DELAY_AFTER_FAILURE_S if has_lost_it else DELAY_WITHOUT_FOLDER_S
     return DELAY_AFTER_FAILURE_S if record.failed is not None and record.failed.host == host else 0.0

@@ -19,10 +19,10 @@ from api.host.backup import add
 from api.host.backup.connection import connect
 from api.host.backup.locks import Lock
 from api.host.backup.stores import FolderStore
-from api.steward.backups import ROOT
 from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
+from cluster.host_files import BACKUP_FOLDER
 from cluster.limits import MIB
 from cluster.local.create import ClusterOptions
 from metaraft.backup.runs import find_backup_record
@@ -256,7 +256,7 @@ def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number
         record = partial(connection.call, find_backup_record, connection.admin.meta, str(destination))
         add.add_backup_run(cluster.config, str(destination))
         with (
-            Lock(FolderStore(destination / ROOT), exclusive=True).held(),  # the run waits for this
+            Lock(FolderStore(destination / BACKUP_FOLDER), exclusive=True).held(),  # the run waits for this
             subprocess.Popen(line, stderr=subprocess.PIPE, text=True) as process,
         ):
             block_until(lambda: record().running)

@@ -12,12 +12,13 @@ from the object, for example if it was restored from a backup. Nothing is delete
 An upload also stores each file whose object the cluster cannot read.
 
 A path that is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content. So
---delete keeps that path, and all objects at and below its name.
+--delete keeps that path, and all objects at and below its name. The module `sync_safeguards` describes what else
+it keeps.
 """
 
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -33,6 +34,7 @@ from api.cli.objects.objects import (
     list_files_to_upload,
     require_objects_below_prefix,
 )
+from api.cli.objects.sync_safeguards import ProtectedFolders, backup_prefixes, find_unmounted_folders
 from api.cli.options import SelectedCluster, plan_option, uses_object_port, warn
 from api.cli.output import SkippedObjects, print_json, print_message, progress_meter
 from api.cli.shell.names import complete_object_or_file_name
@@ -64,6 +66,7 @@ class SyncOptions:
     checksum: bool
     delete: bool
     plan: bool
+    force: bool = False
 
 
 @dataclass
@@ -82,10 +85,22 @@ class SyncResult:
 @click.option(
     "--checksum", is_flag=True, help="Compare all files by checksum, not only the files that may have changed."
 )
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Also delete or replace what seems to belong to an unmounted drive, a cluster or a full backup.",
+)
 @plan_option
 @uses_object_port
 def sync(
-    source: str, target: str, delete: bool, checksum: bool, plan: bool, cluster: SelectedCluster, as_json: bool
+    source: str,
+    target: str,
+    delete: bool,
+    checksum: bool,
+    force: bool,
+    plan: bool,
+    cluster: SelectedCluster,
+    as_json: bool,
 ) -> None:
     """Transfer new and changed files between a folder and a bucket.
 
@@ -96,7 +111,7 @@ def sync(
     To resume after an interruption, run the same command again. If FOLDER could be mistaken for a bucket name, write
     ./FOLDER.
     """
-    options = SyncOptions(checksum, delete, plan)
+    options = SyncOptions(checksum, delete, plan, force)
     uploads = _is_upload_direction(source, target)
     access = find_connection_settings(*cluster)
     result = SyncResult()
@@ -128,6 +143,8 @@ def _sync_result_lines(result: SyncResult, *, plan: bool) -> Iterator[str]:
 def _is_upload_direction(source: str, target: str) -> bool:
     """Return whether the source is the local folder and the target is the bucket. Raises click.UsageError if the
     direction is ambiguous."""
+    if not (source and target):
+        raise click.UsageError("SOURCE and TARGET cannot be empty; for the current folder, write a dot")
     kinds = [_classify_as_folder_or_bucket(source), _classify_as_folder_or_bucket(target)]
     if None in kinds and kinds != [None, None]:
         known = next(kind for kind in kinds if kind)
@@ -191,14 +208,55 @@ def sync_to_bucket(
                     result.done.append(("store", str(name), file.stat().st_size))
                 except OSError as error:
                     raise Refused("CannotRead", str(error)) from error
-    prefix = names.with_trailing_slash(target.key)
-    gone: list[Name] = []
-    for entry in remote_objects.values() if options.delete and not result.skipped.errors else ():
-        path = folder / entry.key.removeprefix(prefix)
-        if left_out.isdisjoint((path, *path.parents)):
-            gone.append(Name(target.bucket, entry.key))
+    gone = _select_objects_to_delete(folder, target, files, left_out, remote_objects, options, result.skipped)
     for name in gone if options.plan else remove_objects(client, gone):
         result.done.append(("delete", f"{name.bucket}/{name.key}", remote_objects[name.key].size))
+
+
+def _select_objects_to_delete(
+    folder: Path,
+    target: Name,
+    files: list[tuple[Path, Name]],
+    left_out: set[Path],
+    surplus: Iterable[str],
+    options: SyncOptions,
+    skipped: SkippedObjects,
+) -> list[Name]:
+    """Return the objects that an upload deletes, given the `surplus` keys that have no file. Each folder whose drive
+    may not be mounted is added to `skipped`. An upload without --delete only records the mount points."""
+    prefix, deletes = names.with_trailing_slash(target.key), options.delete and not skipped.errors
+    uploaded_backups = {one for _, name in files for one in backup_prefixes(name.key)}
+    kept_backups: set[str] = set()
+    keys: list[str] = []
+    for key in surplus:
+        path = folder / key.removeprefix(prefix)
+        if not options.force and (backups := {*backup_prefixes(key)} - uploaded_backups):
+            kept_backups |= backups
+        elif left_out.isdisjoint((path, *path.parents)):
+            keys.append(key)
+    unmounted = find_unmounted_folders(
+        folder,
+        target,
+        (file for file, _ in files),
+        (key.removeprefix(prefix) for key in keys),
+        forget=deletes and options.force,
+        read_only=options.plan,
+    )
+    if not deletes:
+        return []
+    for backup in sorted(kept_backups):
+        _print_kept_folder(f"{target.bucket}/{backup} is a full backup")
+    for one in unmounted:
+        skipped.errors[one] = Refused(
+            "NotMounted",
+            "the files of this folder are missing, perhaps because its drive is not mounted; nothing was deleted. "
+            "If you have removed the files, run `trilith sync --delete` once with --force",
+        )
+    return [] if unmounted else [Name(target.bucket, key) for key in keys]
+
+
+def _print_kept_folder(description: str) -> None:
+    print_message(f"kept: {escape_for_terminal(description)}, which is deleted only with --force")
 
 
 def _upload_file(
@@ -252,6 +310,9 @@ def _sync_to_folder(
     if not remote_objects:
         require_objects_below_prefix(client, Name(source.bucket, prefix))
     kept: list[Path] = []
+    protected = ProtectedFolders(
+        folder, (folder / key.removeprefix(prefix) for key in remote_objects), force=options.force
+    )
 
     def fetch(key: str, file: Path) -> None:
         entry = remote_objects[key]
@@ -259,6 +320,8 @@ def _sync_to_folder(
         if file.is_file() and _is_object_already_downloaded(client, source.bucket, entry, file, options):
             result.unchanged += 1
             return
+        if file.exists() and (reason := protected.find(file.parent)):
+            raise Refused("ProtectedFolder", f"{reason}; only --force replaces its files")
         if not options.plan:
             objects.get_file(client, Name(source.bucket, key), file, progress)
             time_ns = round(_object_creation_time_s(entry) * 1000) * 1_000_000
@@ -268,7 +331,7 @@ def _sync_to_folder(
     fetch_objects_into_folder(list(remote_objects), prefix, folder, result.skipped, fetch)
     # The folder may not exist, because a dry run does not create it.
     if options.delete and not result.skipped.errors and folder.is_dir():
-        _delete_extra_files(folder, kept, options, result)
+        _delete_extra_files(folder, kept, protected, options, result)
 
 
 def _is_object_already_downloaded(
@@ -282,8 +345,11 @@ def _is_object_already_downloaded(
     return comparison.has_same_content(client, bucket, entry, file)
 
 
-def _delete_extra_files(folder: Path, kept: list[Path], options: SyncOptions, result: SyncResult) -> None:
-    """Delete the files below the folder that are not in `kept`, and the folders that this leaves empty."""
+def _delete_extra_files(
+    folder: Path, kept: list[Path], protected: ProtectedFolders, options: SyncOptions, result: SyncResult
+) -> None:
+    """Delete the files below the folder that are neither in `kept` nor protected, and the folders that this leaves
+    empty."""
 
     def leave_out(error: OSError) -> None:
         print_message(f"left out: {escape_for_terminal(str(error.filename))} ({error.strerror})")
@@ -300,7 +366,9 @@ def _delete_extra_files(folder: Path, kept: list[Path], options: SyncOptions, re
         (root, [file for file in map(root.joinpath, files) if file.is_file() and not is_needed(file.resolve())])
         for root, _, files in folder.walk(top_down=False, on_error=leave_out)
     ]
-    for root, others in plan:
+    for reason in sorted({protected.find(root) for root, others in plan if others} - {""}):
+        _print_kept_folder(reason)
+    for root, others in (each for each in plan if not protected.find(each[0])):
         for file in others:
             result.done.append(("delete", str(file), file.lstat().st_size))
             if not options.plan:

@@ -21,11 +21,11 @@ from api.core.events.targets import decrypt_target_destination
 from api.host.backup.connection import connect
 from api.host.backup.destination import Destination
 from api.host.backup.stores import BackupStore, BucketStore, FolderStore
-from api.steward.backups import ROOT
 from api.steward.replication.client import TargetClient
 from cluster.config import Config
 from cluster.disk import DISK_FULL_ERRNOS, lock_file
 from cluster.errors import Refused
+from cluster.host_files import BACKUP_FOLDER
 from cluster.identity import read_cluster_keys
 from cluster.local.sudo import as_invoking_user, readable_input_path, require_owner_can_access
 from cluster.outside_proxy import apply_outbound_config
@@ -48,7 +48,7 @@ def is_full_backup_destination(text: str) -> bool:
 
 
 def backup_root_folder(text: str) -> Path:
-    return Path(canonical_destination(text), ROOT)
+    return Path(canonical_destination(text), BACKUP_FOLDER)
 
 
 def canonical_destination(text: str) -> str:
@@ -59,7 +59,7 @@ def canonical_destination(text: str) -> str:
     if not text or not text.isprintable():
         raise Refused("BadDestination", "the name of the destination is empty, or has unprintable characters")
     if not is_bucket_destination(text):
-        return os.path.abspath(text).removesuffix(f"/{ROOT}") or "/"
+        return os.path.abspath(text).removesuffix(f"/{BACKUP_FOLDER}") or "/"
     text = text.rstrip("/").removeprefix("s3+")  # `trilith target` writes URLs with this prefix
     parts = text.split("/")
     is_url = not text.startswith(TARGET_PREFIX)
@@ -73,7 +73,7 @@ def canonical_destination(text: str) -> str:
         )
     if is_url:
         require_endpoint("/".join(parts[:3]))
-    return text.removesuffix(f"/{ROOT}") if len(names) > 1 else text
+    return text.removesuffix(f"/{BACKUP_FOLDER}") if len(names) > 1 else text
 
 
 @contextmanager
@@ -129,7 +129,7 @@ def _open_bucket_store(name: str, config: Config | None, keys: list[ClusterKeys]
         url = urlsplit(name)
         _, bucket, *prefix = url.path.split("/")
         target, login = _target_from_environment(f"{url.scheme}://{url.netloc}", bucket)
-    key_prefix = "/".join([*prefix, ROOT])
+    key_prefix = "/".join([*prefix, BACKUP_FOLDER])
     return BucketStore(partial(TargetClient, target, login), target.bucket, key_prefix, target.bytes_per_s)
 
 

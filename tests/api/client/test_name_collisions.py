@@ -6,6 +6,7 @@ import sys
 import pytest
 
 from api.cli.objects.sync import SyncOptions, SyncResult, _delete_extra_files
+from api.cli.objects.sync_safeguards import ProtectedFolders
 from api.client import names
 from api.client.name_collisions import NameCollisionGuard, fold_case_and_unicode
 from cluster.errors import Refused
@@ -38,7 +39,11 @@ def test_a_file_that_is_listed_in_another_unicode_form_is_updated_and_not_delete
     (tmp_path / COMPOSED).hardlink_to(tmp_path / DECOMPOSED)
     (tmp_path / COMPOSED.upper()).touch()
     _delete_extra_files(
-        tmp_path, [tmp_path / COMPOSED], SyncOptions(checksum=False, delete=True, plan=False), SyncResult()
+        tmp_path,
+        [tmp_path / COMPOSED],
+        ProtectedFolders(tmp_path, (), force=False),
+        SyncOptions(checksum=False, delete=True, plan=False),
+        SyncResult(),
     )
     assert {*os.listdir(tmp_path)} == {COMPOSED, DECOMPOSED}
 

@@ -9,6 +9,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.steward import backups
 from cluster.config import FILE_NAME, dump
+from cluster.host_files import BACKUP_FOLDER
 from cluster.identity import write_cluster_keys
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.backups import BackupRecord, BackupRun
@@ -21,7 +22,7 @@ def test_a_host_leaves_a_run_to_others_if_it_lacks_the_folder_or_has_failed(tmp_
     assert backups.backup_start_delay_s(BackupRecord(str(tmp_path)), "here") == backups.DELAY_WITHOUT_FOLDER_S
     had_it = BackupRecord(str(tmp_path), good=BackupRun(1, "here", True, 0, 0))
     assert backups.backup_start_delay_s(had_it, "here") == backups.DELAY_AFTER_FAILURE_S
-    (tmp_path / backups.ROOT).mkdir()
+    (tmp_path / BACKUP_FOLDER).mkdir()
     for destination in (str(tmp_path), "target:far"):
         for host, delay_s in (("another host", 0), ("here", backups.DELAY_AFTER_FAILURE_S)):
             assert (
@@ -39,7 +40,7 @@ async def test_a_schedule_keeps_its_runs_moves_on_and_writes_into_no_mount_point
         return done.stdout
 
     def runs():
-        return {file.name for file in mount.glob(f"{backups.ROOT}/runs/*")}
+        return {file.name for file in mount.glob(f"{BACKUP_FOLDER}/runs/*")}
 
     for name in ("POLL_S", "DELAY_AFTER_FAILURE_S", "DELAY_WITHOUT_FOLDER_S"):
         monkeypatch.setattr(backups, name, 0.2)
