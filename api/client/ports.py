@@ -4,6 +4,7 @@ A proxy or a container may publish the ports under other numbers, and another pr
 the cluster reports. A port is therefore used only after it has identified itself as the same cluster.
 """
 
+from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
@@ -73,15 +74,28 @@ def fetch_ports_document(access: ConnectionSettings, attempts: int = ATTEMPTS) -
     """
     try:
         with Client(replace(access, confirmed=True), timeout_s=_TIMEOUT_S, attempts=attempts) as client:
-            response = client.call("GET", PORTS_PATH, presigned=True)
-            response.body_bytes_max = _DOCUMENT_BYTES_MAX
-            return decode(response, PortsDocument)
+            return _request_ports_document(client)
     except Corrupt:
         return None
     except Refused as error:
         if not http_status_of(error):
             raise
         return None
+
+
+def is_same_cluster(one: Client, other: Client) -> bool:
+    """Return whether two clients reach the same Trilith cluster, under whatever names and on whichever hosts. A server
+    that does not identify itself counts as another store."""
+    with suppress(TrilithError):
+        first = _request_ports_document(one, repeatable=False)
+        return first.cluster_id == _request_ports_document(other).cluster_id
+    return False
+
+
+def _request_ports_document(client: Client, *, repeatable: bool = True) -> PortsDocument:
+    response = client.call("GET", PORTS_PATH, presigned=True, repeatable=repeatable)
+    response.body_bytes_max = _DOCUMENT_BYTES_MAX
+    return decode(response, PortsDocument)
 
 
 def _url_with_port(url: str, port: int) -> str:

@@ -259,6 +259,7 @@ async def running_cluster(
     restored: bool = False,
     oidc: tuple[OidcConfig, ...] = (),
     ldap: LdapConfig | None = None,
+    cluster_id: str = "test-cluster",
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
@@ -278,7 +279,7 @@ async def running_cluster(
         apis=apis,
         **timings,
     )
-    config = msgspec.structs.replace(config, oidc=oidc, ldap=ldap or config.ldap)
+    config = msgspec.structs.replace(config, cluster_id=cluster_id, oidc=oidc, ldap=ldap or config.ldap)
     try:
         if members > 1:
             skip_idle_time()  # elections

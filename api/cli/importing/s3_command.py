@@ -9,6 +9,8 @@ from api.cli.importing.printing import print_report_and_set_exit_code, run_impor
 from api.cli.options import BUCKET, allow_public_option, cluster_connection_options, plan_option
 from api.cli.output import print_message
 from api.client.endpoint import ConnectionSettings, find_connection_settings, require_endpoint
+from api.client.ports import is_same_cluster
+from api.client.s3 import S3Client
 from api.migration.importing.follow import follow_source
 from api.migration.importing.report import Report
 from api.migration.importing.run import JOBS_DEFAULT, JOBS_MAX, Options, open_import
@@ -75,11 +77,12 @@ def s3(
     """
     origin = other_store_connection_settings(url, keys_file)
     access = find_connection_settings(directory, endpoint)
-    if origin.endpoint == access.endpoint:
-        raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
     bucket_endpoints: dict[str, BucketEndpoint] = {}
     source = SourceStore(origin.endpoint, lambda: SourceClient(origin, region, bucket_endpoints))
+    with SourceClient(origin, region) as reader, S3Client(access) as writer:
+        if origin.endpoint == access.endpoint or is_same_cluster(reader, writer):
+            raise Refused("SameStore", f"{url} is this cluster itself")
     options = Options(jobs=jobs, follows=follow, tags=tags, opaque_etags=opaque_etags, allow_public=allow_public)
     if plan or not follow:
         run_import_and_print_result(source, access, buckets, options, plan=plan, as_json=as_json)

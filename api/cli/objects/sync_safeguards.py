@@ -1,7 +1,7 @@
 """Finds what `trilith sync` must keep although its source does not have it.
 
 * An upload deletes no objects while a drive of the source may be unmounted. Each upload records the mount points of its
-  files under `$XDG_STATE_HOME/trilith/synced/`, so it can tell an unmounted drive from a folder that was emptied.
+  files under `$XDG_STATE_HOME/trilith/mounts/`, so it can tell an unmounted drive from a folder that was emptied.
   Without such a record, any folder without files may be a mount point.
 * A download neither deletes nor replaces the files of a cluster.
 * Neither direction deletes a full backup, unless the source has a backup under the same name.
@@ -51,7 +51,7 @@ def find_unmounted_folders(
     """
     root = folder.resolve()
     identity = repr((str(root), target.bucket, with_trailing_slash(target.key)))
-    path = state_folder() / "synced" / f"{hashlib.sha256(identity.encode()).hexdigest()[:32]}.mounts"
+    path = state_folder() / "mounts" / hashlib.sha256(identity.encode()).hexdigest()[:32]
     known = None
     with suppress(OSError, *UNDECODABLE):
         known = msgspec.json.decode(path.read_bytes(), type=_MountRecord)

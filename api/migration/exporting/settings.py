@@ -195,7 +195,12 @@ class BucketSettingsExporter(SettingsCopier):
 
     @override
     def _store_setting(
-        self, bucket: str, name: str, document: bytes, find_non_imported_key: Callable[[], str | None]
+        self,
+        bucket: str,
+        name: str,
+        document: bytes,
+        found: SourceSettings,
+        find_non_imported_key: Callable[[], str | None],
     ) -> str:
         """Store a setting at the target, and return why it was not fully applied, or an empty string.
 
@@ -207,7 +212,7 @@ class BucketSettingsExporter(SettingsCopier):
             return ""
         if name == "policy" and self._setting_matches_cluster(name):
             return ""
-        if (why := super()._store_setting(bucket, name, document, find_non_imported_key)) or name == "policy":
+        if (why := super()._store_setting(bucket, name, document, found, find_non_imported_key)) or name == "policy":
             return why
         dropped = sorted(
             _count_elements_with_values(document)

@@ -9,7 +9,7 @@ from tests.api.whole_cluster import running_cluster
 
 @pytest.fixture
 async def source():
-    async with running_cluster() as cluster, served(cluster) as access:
+    async with running_cluster(cluster_id="source") as cluster, served(cluster) as access:
         yield access
 
 

@@ -15,7 +15,7 @@ from api.protocols.s3.protocol import xml
 @dataclass
 class Stored:
     """An object. `broken`: this many responses end in the middle of the body; `later`: the bytes after
-    `summarize_changes_after_position` responses; `first_part_bytes`: the size of part 1, while other numbers get the
+    `changes_after` responses; `first_part_bytes`: the size of part 1, while other numbers get the
     error `part_error`; `parts`: what it serves by number; `listed_etag`: its ETag in the listing of versions."""
 
     body: bytes
@@ -23,7 +23,7 @@ class Stored:
     headers: dict[str, str] = field(default_factory=dict)
     broken: int = 0
     later: bytes | None = None
-    summarize_changes_after_position: int = 1
+    changes_after: int = 1
     first_part_bytes: int = 0
     part_error: str = ""
     parts: tuple[bytes, ...] = ()
@@ -123,8 +123,8 @@ def odd_source(
             if self.command == "HEAD":
                 self.answer(200, body, {"ETag": f'"{found.etag}"', "Last-Modified": "Thu, 01 Jan 2026 00:00:00 GMT"})
                 return
-            found.summarize_changes_after_position -= 1
-            if found.later is not None and found.summarize_changes_after_position == 0:
+            found.changes_after -= 1
+            if found.later is not None and found.changes_after == 0:
                 found.body = found.later
             is_broken, found.broken = found.broken > 0, found.broken - 1
             headers = {"ETag": f'"{found.etag}"', "Content-Type": "text/plain", **found.headers}

@@ -16,7 +16,7 @@ from tests.api.whole_cluster import running_cluster
 
 async def between(test, old, new):
     async with (
-        running_cluster(s3=old) as one,
+        running_cluster(cluster_id="source", s3=old) as one,
         running_cluster(s3=new) as other,
         served(one) as source,
         served(other) as target,

@@ -71,7 +71,12 @@ def test_nothing_is_set_if_no_rule_is_left():
 
 @pytest.mark.exhaustive
 async def test_transitions_are_copied_once_their_class_is_defined():
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+    async with (
+        running_cluster(cluster_id="source") as one,
+        running_cluster() as other,
+        served(one) as source,
+        served(other) as target,
+    ):
         glacier, days = TRANSITION.replace("COLD", "GLACIER"), "<Expiration><Days>9</Days></Expiration>"
 
         def fill():

@@ -80,7 +80,7 @@ def test_a_locked_copy_stays_when_its_source_is_deleted_and_the_others_go(
 
 async def test_ownership_and_block_replace_the_defaults_of_a_cluster_with_acls() -> None:
     async with (
-        running_cluster() as one,
+        running_cluster(cluster_id="source") as one,
         running_cluster(s3=S3Config(new_buckets="acls")) as other,
         served(one) as source,
         served(other) as target,
@@ -97,7 +97,12 @@ async def test_ownership_and_block_replace_the_defaults_of_a_cluster_with_acls()
 
 
 async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> None:
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+    async with (
+        running_cluster(cluster_id="source") as one,
+        running_cluster() as other,
+        served(one) as source,
+        served(other) as target,
+    ):
         reader = await user(one, "reader", allow("*", "*"), allow("GetObjectRetention", "*", "Deny"))
         weak = replace(source, access_key=reader.access, secret_key=reader.secret)
 
@@ -121,7 +126,12 @@ async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> No
 
 @pytest.mark.exhaustive
 async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shortened() -> None:
-    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+    async with (
+        running_cluster(cluster_id="source") as one,
+        running_cluster() as other,
+        served(one) as source,
+        served(other) as target,
+    ):
         writer = await user(other, "writer", allow("*", "*"), allow("GetObjectRetention", "*", "Deny"))
         weak = replace(target, access_key=writer.access, secret_key=writer.secret)
 
@@ -156,4 +166,6 @@ def test_a_later_copy_of_an_unlocked_version_does_not_get_the_default_retention(
     set_default(strict)
     assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
     assert list(content(new, "box")) == list(content(old, "box"))
-    assert not any("x-amz-object-lock-mode" in new.headers("HEAD", f"/box/{key}") for key in ("free", "held", "parts"))
+    assert not any(
+        "x-amz-object-lock-mode" in new.call_for_headers("HEAD", f"/box/{key}") for key in ("free", "held", "parts")
+    )

@@ -14,9 +14,10 @@ from api.protocols.s3.protocol import xml
 from cluster.errors import Refused
 
 # A fixture.
-from tests.api.migration.importing.between_clusters import _environment, blocking, read, run  # noqa: F401
+from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
 from tests.api.migration.importing.buckets import put
 from tests.api.migration.importing.odd_source import Stored, odd_source, refusal
+from tests.api.served_cluster import served
 
 ALL_USERS = "http://acs.amazonaws.com/groups/global/AllUsers"
 
@@ -77,6 +78,13 @@ def imported(source, target, *options, code=0):
     done = run(source, target, "box", "--json", *options)
     assert done.exit_code == code, (done.output, done.exception)
     return json.loads(done.stdout)
+
+
+@pytest.mark.parametrize("options", [(), ("--plan",), ("--follow",)])
+async def test_the_cluster_is_not_its_own_source_under_another_address(cluster, target, options):
+    async with served(cluster) as other_address:
+        done = await in_thread(run, other_address, target, *options)
+    assert (done.exit_code, "SameStore" in done.stderr) == (1, True)
 
 
 @blocking
