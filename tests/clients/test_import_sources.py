@@ -235,4 +235,7 @@ def test_what_minio_does_without_a_setting_is_carried_over_or_named(move):
     assert ["'tmp/' from versioning" in line for line in found["not_copied"]] == [True]
     assert sum("leading slash" in line for line in found["differences"]) == 1
     asked = {"Origin": "https://app.example.com", "Access-Control-Request-Method": "PUT"}
-    assert move.here.headers("OPTIONS", s3_path(move.bucket, "a"), headers=asked)["access-control-allow-origin"] == "*"
+    assert (
+        move.here.call_for_headers("OPTIONS", s3_path(move.bucket, "a"), headers=asked)["access-control-allow-origin"]
+        == "*"
+    )
