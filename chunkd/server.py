@@ -248,7 +248,8 @@ class ChunkServer:
     async def _handle_read_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.ReadReport)
         check_disk_id(self._node, self._store, body.disk_id)
-        self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids), chunk_names(request, body.young))
+        self._verifier.queue_recently_read_chunks(chunk_names(request, body.ids))
+        self._verifier.queue_spot_checks(chunk_names(request, body.spot_checks))
         return b""
 
     async def _handle_under_replicated_report(self, request: Request) -> bytes:

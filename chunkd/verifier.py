@@ -6,8 +6,8 @@ Rules:
 * A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
 * Within `REVERIFY_AFTER_S`, reads cause at most one routine verification of each replica, and at most
   `limits.verified_after_read_max` in total. A restart forgets which replicas were verified.
-* Every other read causes a spot check: a read of a young chunk, a repeated read, and a read beyond that limit. Spot
-  checks have a small budget of their own, and evict nothing from the page cache. Under load, most of them are skipped.
+* Any other read may cause a spot check (`api.core.data.read_notices`). Spot checks have a small budget of their own,
+  and evict nothing from the page cache.
 """
 
 import math
@@ -103,32 +103,31 @@ class Verifier:
         `missing` for each replica that was verified. Raises Unavailable."""
         return (await self._threads.run_background(self._verify_for_one_time_slice, names))[0]
 
-    def queue_recently_read_chunks(self, names: Iterable[ChunkName], young: Iterable[ChunkName] = ()) -> None:
-        """Queue for verification the chunks that clients have read, from any disk. `young` has the chunks of recently
-        written objects, which get only a spot check."""
-        spot_checks: list[ChunkName] = []
+    def queue_recently_read_chunks(self, names: Iterable[ChunkName]) -> None:
+        """Queue for routine verification the chunks that clients have read, from any disk, unless they were verified
+        recently."""
         old = trio.current_time() - REVERIFY_AFTER_S
         while next(iter(self._verified_at.values()), old + 1) <= old:
             self._verified_at.popitem(last=False)
         for name in names:
-            if name in self._waiting:
+            if name in self._waiting or name in self._verified_at:
                 continue
-            if name in self._verified_at:
-                spot_checks.append(name)
-            elif len(self._queue) + len(self._verified_at) >= self._after_read_max:
+            if len(self._queue) + len(self._verified_at) >= self._after_read_max:
                 self._counts.skipped += 1
-                spot_checks.append(name)
-            else:
-                self._queue.append(name)
-                self._waiting.add(name)
-                self._queued.set()
-        if self._after_read_max:
-            for name in [*spot_checks, *young][-SPOT_CHECKS_WAITING_MAX:]:
+                continue
+            self._queue.append(name)
+            self._waiting.add(name)
+            self._queued.set()
+
+    def queue_spot_checks(self, names: Iterable[ChunkName]) -> None:
+        """Queue chunks that clients have read for a spot check, unless they are waiting for a routine verification."""
+        for name in names if self._after_read_max else ():
+            if name not in self._waiting:
                 self._spot_checks[name] = None
                 self._spot_checks.move_to_end(name)
                 self._spot_check_queued.set()
-            while len(self._spot_checks) > SPOT_CHECKS_WAITING_MAX:
-                self._spot_checks.popitem(last=False)
+                if len(self._spot_checks) > SPOT_CHECKS_WAITING_MAX:
+                    self._spot_checks.popitem(last=False)
 
     def record_deleted_replicas(self, names: Iterable[ChunkName]) -> None:
         """Record that these replicas are being deleted, so that they are not reported as missing."""

@@ -735,14 +735,14 @@ class ChunkClient:
         return found
 
     async def report_chunk_reads(
-        self, ids: Sequence[bytes], *, young: Sequence[bytes] = (), deadline: float, space: int = 1
+        self, ids: Sequence[bytes], *, spot_checks: Sequence[bytes] = (), deadline: float, space: int = 1
     ) -> None:
-        """Report chunks that clients have read, so that the daemon verifies its replicas of them later. `young` has the
-        chunks of recently written objects.
+        """Report chunks that clients have read, so that the daemon verifies its replicas of them later. `ids` get the
+        routine verification, and `spot_checks` a cheaper one (`chunkd.verifier`).
 
         Raises Refused (NoSuchMethod) if the daemon's release lacks this call.
         """
-        body = messages.ReadReport(tuple(ids), self.disk_id, tuple(young))
+        body = messages.ReadReport(tuple(ids), self.disk_id, tuple(spot_checks))
         await self._send(Method.NOTE_READ, body, deadline, "", space)
 
     async def report_under_replicated(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:

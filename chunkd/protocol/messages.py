@@ -308,10 +308,10 @@ class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadReport(VerifyRequest, frozen=True, array_like=True):
-    """Reports chunks that clients have read, so that the daemon verifies its replicas later (NOTE_READ). `young` has
-    the chunks of recently written objects, which are not in `ids`. Daemons of earlier releases ignore `young`."""
+    """Reports chunks that clients have read, so that the daemon verifies its replicas later (NOTE_READ). `ids` get
+    the routine verification (`chunkd.verifier`). Daemons of earlier releases ignore `spot_checks`."""
 
-    young: ChunkIds = ()
+    spot_checks: ChunkIds = ()
 
 
 class InspectedReplica(msgspec.Struct, frozen=True, array_like=True):

@@ -1,7 +1,7 @@
 """The verification of replicas on request and after reads: throttled, bounded, and from the disk once a day."""
 
 import errno
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from math import inf
 from pathlib import Path
@@ -97,6 +97,12 @@ def chunks(store: Store, count: int) -> list[ChunkName]:
     return [put(store, random_bytes(5000)) for _ in range(count)]
 
 
+def read(verifier: Verifier, names: Sequence[ChunkName], *, is_young: bool = False) -> None:
+    """Report reads as an API process without load does."""
+    verifier.queue_recently_read_chunks([] if is_young else names)
+    verifier.queue_spot_checks(names)
+
+
 async def test_reads_evict_a_replica_from_the_cache_once_a_day_and_never_while_it_is_young(
     store: Store, disk: CachingDisk, tmp_path: Path, autojump_clock: MockClock
 ) -> None:
@@ -104,8 +110,8 @@ async def test_reads_evict_a_replica_from_the_cache_once_a_day_and_never_while_i
     disk.cached = True
     async with running(store, tmp_path) as verifier:
         reads_from_disk = []
-        for old, young, wait_s in (([], names, 20), (names * 2, [], REVERIFY_AFTER_S - 10), *[(names, [], 20)] * 2):
-            verifier.queue_recently_read_chunks(old, young)
+        for is_young, wait_s in ((True, 20), (False, REVERIFY_AFTER_S - 10), (False, 20), (False, 20)):
+            read(verifier, names * 2, is_young=is_young)
             await trio.sleep(wait_s)
             reads_from_disk.append(disk.from_disk)
         assert reads_from_disk == [0, 1, 1, 2]
@@ -117,12 +123,11 @@ async def test_a_read_finds_damage_that_happened_after_the_previous_read(
     store: Store, tmp_path: Path, autojump_clock: MockClock, is_young: bool
 ) -> None:
     names = chunks(store, 3)
-    read = ([], names) if is_young else (names, [])
     async with running(store, tmp_path) as verifier:
-        verifier.queue_recently_read_chunks(*read)
+        read(verifier, names, is_young=is_young)
         await trio.sleep(20)
         corrupt(file_of(tmp_path, names[0]), "flip")
-        verifier.queue_recently_read_chunks(*read)
+        read(verifier, names, is_young=is_young)
         await trio.sleep(20)
         assert verifier.status() == VerifierStatus(verified=6, corrupt=1, after_read=6)
         assert store.quarantined_chunks() == names[:1]
@@ -134,7 +139,7 @@ async def test_reads_beyond_the_daily_limit_get_only_a_spot_check(
     names = chunks(store, 5)
     disk.cached = True
     async with running(store, tmp_path, verified_after_read_max=2) as verifier:
-        verifier.queue_recently_read_chunks(names)
+        read(verifier, names)
         await trio.sleep(20)
         assert (verifier.status(), disk.from_disk) == (VerifierStatus(verified=5, after_read=5, skipped=3), 2)
         await trio.sleep(REVERIFY_AFTER_S)
@@ -146,7 +151,7 @@ async def test_reads_beyond_the_daily_limit_get_only_a_spot_check(
 async def test_a_daily_limit_of_zero_also_disables_spot_checks(store: Store, tmp_path: Path) -> None:
     names = chunks(store, 2)
     async with running(store, tmp_path, verified_after_read_max=0) as verifier:
-        verifier.queue_recently_read_chunks(names[:1], names[1:])
+        read(verifier, names)
         assert verifier.status().waiting == 0
 
 
@@ -158,11 +163,11 @@ async def test_spot_checks_stay_within_their_budget_under_load_and_begin_with_th
     async with running(store, tmp_path) as verifier:
         monkeypatch.setattr(verifier, "_spot_check", lambda name: (checked.append(name) or "good", size, 0.0))
         for second in range(100):
-            verifier.queue_recently_read_chunks([], [(1, bytes([second, number]) * 16) for number in range(200)])
+            verifier.queue_spot_checks([(1, bytes([second, number]) * 16) for number in range(200)])
             assert verifier.status().waiting == SPOT_CHECKS_WAITING_MAX
             await trio.sleep(1)
         assert len(checked) == pytest.approx(checks, abs=1)
-        verifier.queue_recently_read_chunks([], [latest := (1, b"z" * 32)])
+        verifier.queue_spot_checks([latest := (1, b"z" * 32)])
         await trio.sleep(5)
         assert latest in checked
 
@@ -173,7 +178,7 @@ async def test_a_replica_is_missing_unless_it_was_deleted(
 ) -> None:
     names = missing, deleted = (1, bytes(32)), (1, b"d" * 32)
     async with running(store, tmp_path) as verifier:
-        verifier.queue_recently_read_chunks(*(([], names) if is_young else (names, [])))
+        read(verifier, names, is_young=is_young)
         verifier.record_deleted_replicas([deleted])
         await trio.sleep(20)
         assert store.missing_chunks() == [missing]

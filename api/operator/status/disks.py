@@ -88,7 +88,7 @@ _VERIFIER: tuple[MetricDefinition[VerifierStatus], ...] = (
     ),
     (
         "trilith_disk_read_skipped_replicas_total",
-        "Replicas left to spot checks after a read, because of the daily limit.",
+        "Replicas without a routine verification after a read, because of the daily limit.",
         lambda one: one.skipped,
     ),
 )

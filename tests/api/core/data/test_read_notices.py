@@ -1,8 +1,9 @@
 """A read has all holders verify their replicas, whichever replica and whichever way its bytes took."""
 
 import time
-from itertools import product
 from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -12,7 +13,7 @@ from api.core.data import read_notices
 from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol.messages import IDS_MAX
 from cluster.errors import Refused
-from cluster.limits import KIB, MIB
+from cluster.limits import KIB, MIB, Timings
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import settled
 from tests.polling import until
@@ -59,30 +60,30 @@ async def test_notes_are_bounded_and_a_daemon_of_an_earlier_release_disturbs_no_
         async def refuse(*_: object, **__: object) -> None:
             raise Refused("NoSuchMethod", "")
 
-        async def count(ids: list[bytes], *, young: list[bytes], **_: object) -> None:
-            sent.append((len(ids), len(young)))
+        async def count(ids: list[bytes], *, spot_checks: list[bytes], **_: object) -> None:
+            sent.append((len(ids), len(spot_checks)))
             await trio.lowlevel.checkpoint()
 
         monkeypatch.setattr(old, "report_chunk_reads", refuse)
         monkeypatch.setattr(new, "report_chunk_reads", count)
         await o.put("k", b"")
-        young = replace((await o.find("k")).version, created_ms=int(time.time() * 1000))
-        versions = young, replace(young, created_ms=0)
+        version = replace((await o.find("k")).version, created_ms=0)
+        monkeypatch.setattr(read_notices, "BUSY_READS", 2 * IDS_MAX)
         notes = o.disks.reader.read_notifier
         o.disks.nursery.start_soon(notes.run)
         for calls in (1, 2):
-            for version, number in product(versions, range(IDS_MAX + 10)):
+            for number in range(IDS_MAX + 10):
                 notes.add(version, 1, number.to_bytes(32), (old.disk_id, new.disk_id))
             await until(lambda calls=calls: len(sent) == calls)
-        assert sent == [(IDS_MAX, read_notices.YOUNG_MAX)] * 2
+        assert sent == [(IDS_MAX, read_notices.SPOT_CHECKS_MAX)] * 2
 
 
-async def test_only_the_chunks_of_a_recently_written_version_are_reported_as_young(tmp_path, monkeypatch):
+async def test_a_read_of_a_recently_written_version_requests_only_a_spot_check(tmp_path, monkeypatch):
     async with running_operations(tmp_path) as o:
         reports = []
 
-        async def record(ids: list[bytes], *, young: list[bytes], **_: object) -> None:
-            reports.append((ids, young))
+        async def record(ids: list[bytes], *, spot_checks: list[bytes], **_: object) -> None:
+            reports.append((ids, spot_checks))
             await trio.lowlevel.checkpoint()
 
         monkeypatch.setattr(o.disks.clients[0], "report_chunk_reads", record)
@@ -94,4 +95,18 @@ async def test_only_the_chunks_of_a_recently_written_version_are_reported_as_you
             version = replace(found.version, created_ms=int((time.time() - age_s) * 1000))
             await o.content(replace(found, version=version))
             await until(lambda: reports)
-            assert reports.pop() == (([], [*found.holders]) if is_young else ([*found.holders], []))
+            assert reports.pop() == ([] if is_young else [*found.holders], [*found.holders])
+
+
+async def test_spot_checks_pause_under_sustained_load_and_resume_after_it(autojump_clock):
+    node = SimpleNamespace(disk_id=b"disk", report_chunk_reads=AsyncMock())
+    notifier = read_notices.VerifyAfterReadNotifier(SimpleNamespace(responding_daemons=lambda: [node]), Timings())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(notifier.run)
+        for reads in (100, 101, 102, 3, 0, 103):
+            for number in range(reads):
+                notifier.add(SimpleNamespace(written_ms=0), 1, number.to_bytes(32), (node.disk_id,))
+            await trio.sleep(1.1 * read_notices.INTERVAL_S)
+        nursery.cancel_scope.cancel()
+    sent = [(len(call.args[0]), len(call.kwargs["spot_checks"])) for call in node.report_chunk_reads.call_args_list]
+    assert sent == [(100, 100), (101, 0), (102, 0), (3, 3), (103, 103)]
