@@ -52,6 +52,10 @@ UNSTORED_FILE = "unstored"
 _PREFIX = "trilith-run-"
 
 
+KEEP_DRIVE = "Do not replace this drive"
+"""The start of the remedy for a failed drive that objects need, or may need."""
+
+
 class FolderFinding(msgspec.Struct, frozen=True, array_like=True):
     """A problem with a folder that the supervisor found, for display in the status.
 

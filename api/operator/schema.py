@@ -263,8 +263,9 @@ class HostFacts(msgspec.Struct):
 
 
 class ProtectionFacts(msgspec.Struct):
-    """Whether the data survives the loss of any one host, and of any one drive. `summary` explains this in
-    sentences."""
+    """Whether the data survives the loss of any one host, and of any one drive, once all nodes are up and all chunks
+    have their replicas. Buckets whose owners chose a single copy are left out, and are counted in
+    `single_copy_buckets`. `summary` explains this in sentences."""
 
     survives_host: bool
     survives_drive: bool
@@ -564,6 +565,8 @@ class StatusFacts(msgspec.Struct):
     * `clock_unconfirmed_s` is `Clock.unconfirmed_wall_offset_ms` in seconds.
     * `backups` is None below feature level 4.
     * `paused` is true for a restored cluster until it is resumed.
+    * `at_risk` is true if one more failure can lose objects. `needs_failed_disks` is true if some objects cannot be
+      read without a disk that is down, has failed or is read-only. In both fields, None means not known yet.
     """
 
     cluster_id: str
@@ -610,6 +613,8 @@ class StatusFacts(msgspec.Struct):
     backlogs: list[BacklogFacts] = []
     lost_objects: LostObjectsFacts | None = None
     growth: GrowthFacts | None = None
+    at_risk: bool | None = None
+    needs_failed_disks: bool | None = None
 
     @property
     def own_host(self) -> HostFacts | None:

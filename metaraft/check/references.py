@@ -30,7 +30,7 @@ from metaraft.check.feeds import find_feed_errors
 from metaraft.check.iam import find_iam_errors
 from metaraft.check.named_keys import verify_named_key_use_counts
 from metaraft.protocol.check import ChunkRefcountMismatch, UsageMismatch, WrongCounters
-from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version
+from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Usage, Version, parse_scheme
 from metaraft.rows.lookups import (
     decode_bucket,
     decode_chunk,
@@ -50,7 +50,6 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     owner_usage_key,
-    parse_scheme,
     scheme_bytes,
     space_key,
 )

@@ -8,7 +8,7 @@ the epoch (UTC).
 import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, lru_cache
 from itertools import accumulate, starmap
 from operator import itemgetter
 from typing import ClassVar, Literal, Self
@@ -136,6 +136,13 @@ def scheme_for_part(scheme: Scheme, part_bytes: int) -> Scheme:
     if isinstance(scheme, ErasureCoded) and part_bytes < CODED_BYTES_MIN:
         return Replicated(scheme.m + 1, scheme.pool)
     return scheme
+
+
+@lru_cache(maxsize=256)
+def parse_scheme(data: bytes) -> Scheme:
+    """Decode a redundancy scheme from a row key, or from the cursor of a chunk listing."""
+    kind, first, second = data
+    return Replicated(first, kind >> 2) if kind & 1 else ErasureCoded(first, second, kind >> 2)
 
 
 class StorageClass(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -620,8 +627,8 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     * `crowded` is the number of chunks whose replicas shared a host or a drive at the last replica scan.
-    * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last replica
-      scan.
+    * `fragile` is the number of readable chunks that would not have survived the loss of a zone at the last replica
+      scan, apart from chunks whose scheme is a single copy.
     * `scan` is the work that all stewards must do in their slices.
     * `unanswered` lists the running daemons that did not respond in time, and so left the last replica scan incomplete.
     * `count_ms` is the duration of the last uninterrupted replica scan of all chunks.

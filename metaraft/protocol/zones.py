@@ -70,6 +70,13 @@ class Zones:
             return self.is_stripe_durable(scheme, holders)
         return self.is_durable(scheme, holders[0])
 
+    def survives_domain_loss(self, scheme: Scheme, holders: Sequence[Iterable[bytes]]) -> bool:
+        """Return whether a stored chunk stays readable after the loss of any one failure domain. `holders` is as in
+        `is_stored_durably`, which is also true for a single copy, and also requires a write quorum."""
+        if isinstance(scheme, ErasureCoded):
+            return self.is_stripe_durable(scheme, holders)
+        return self.survives_zone_loss(holders[0])
+
     def survives_zone_loss(self, holders: Iterable[bytes]) -> bool:
         """Return whether at least one replica on these disks survives the loss of any one zone."""
         counted = self.by_disk.keys() & holders

@@ -10,7 +10,7 @@ from itertools import islice
 
 import msgspec
 
-from metaraft.protocol.model import AssembledBody, Chunk, ChunkRef, ErasureCoded, Parts, Scheme, Stripe
+from metaraft.protocol.model import AssembledBody, Chunk, ChunkRef, ErasureCoded, Parts, Scheme, Stripe, parse_scheme
 from metaraft.protocol.queries.chunks import (
     ChunkReferences,
     ChunksByIdFound,
@@ -52,7 +52,6 @@ from metaraft.rows.schema import (
     bucket_key,
     chunk_key,
     invalid_object_key_reason,
-    parse_scheme,
     part_number,
     prefix_range_end,
     space_key,

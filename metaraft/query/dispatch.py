@@ -10,7 +10,7 @@ from metaraft.protocol import queries
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
-from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated, Usage
+from metaraft.protocol.model import RepairProgress, SpaceInfo, UnderReplicated, Usage, parse_scheme
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.bucket_snapshots import DiffBucket, GetSnapshots, ListSnapshotSummaries
 from metaraft.protocol.queries.dry_run import DryRunCommand, DryRunOutcome
@@ -81,7 +81,6 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     chunk_key,
-    parse_scheme,
     prefix_range_end,
     space_key,
 )

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from metaraft.protocol.model import ChunkRef, ErasureCoded, Scheme, invalid_erasure_scheme_reason
+from metaraft.protocol.model import ChunkRef, ErasureCoded, Scheme, invalid_erasure_scheme_reason, parse_scheme
 from metaraft.protocol.queries.stripes import (
     ErasureSchemesFound,
     GetStripes,
@@ -18,7 +18,7 @@ from metaraft.rows.lookups import (
     erasure_schemes_in_use,
     schemes_with_chunk_rows,
 )
-from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
+from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, scheme_bytes, stripe_key
 
 STRIPES_MAX = 200
 """The maximum number of stripes in one response. They need about as many rows as a page of chunks."""

@@ -23,6 +23,7 @@ from metaraft.protocol.model import (
     Upload,
     Usage,
     Version,
+    parse_scheme,
 )
 from metaraft.protocol.queries.lifecycle import LifecycleScan, LifecycleTotals
 from metaraft.protocol.queries.stripes import ListedFragment, ListedStripe
@@ -42,7 +43,6 @@ from metaraft.rows.schema import (
     chunk_key,
     disk_key,
     kind_prefix,
-    parse_scheme,
     part_key,
     prefix_range_end,
     scheme_bytes,

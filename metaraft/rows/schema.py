@@ -83,14 +83,13 @@ Rules:
 import enum
 import struct
 from collections.abc import Iterator
-from functools import lru_cache
 from typing import ClassVar, Protocol
 
 import msgspec
 
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.clock import Clock
-from metaraft.protocol.model import ErasureCoded, Part, Replicated, Scheme, Versioning
+from metaraft.protocol.model import Part, Replicated, Scheme, Versioning
 
 SCHEMA = 1
 """The version of the row formats. A database with another version cannot be opened."""
@@ -482,13 +481,6 @@ def scheme_bytes(scheme: Scheme) -> bytes:
     if isinstance(scheme, Replicated):
         return bytes((scheme.pool << 2 | 1, scheme.n, 0))
     return bytes((scheme.pool << 2 | 2, scheme.k, scheme.m))
-
-
-@lru_cache(maxsize=256)
-def parse_scheme(data: bytes) -> Scheme:
-    """Decode a redundancy scheme that `scheme_bytes` has encoded."""
-    kind, first, second = data
-    return Replicated(first, kind >> 2) if kind & 1 else ErasureCoded(first, second, kind >> 2)
 
 
 def chunk_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:

@@ -56,7 +56,7 @@ from metaraft.protocol.commands.chunks import (
     MarkGarbage,
     SurplusReplica,
 )
-from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme
+from metaraft.protocol.model import Chunk, ErasureCoded, Scheme, is_valid_scheme, parse_scheme
 from metaraft.protocol.redundancy import chunk_redundancy
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageDropped, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
@@ -66,7 +66,6 @@ from metaraft.rows.schema import (
     SCHEME_BYTES,
     Kind,
     chunk_key,
-    parse_scheme,
     scheme_bytes,
     space_key,
     stripe_key,

@@ -20,6 +20,7 @@ from metaraft.protocol.model import (
     Scheme,
     Stripe,
     is_valid_scheme,
+    parse_scheme,
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import ZONES_LEVEL
@@ -28,7 +29,6 @@ from metaraft.rows.lookups import decode_chunk, decode_stripe, describe_stripe
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     chunk_key,
-    parse_scheme,
     scheme_bytes,
     stripe_key,
     unreferenced_chunk_key,

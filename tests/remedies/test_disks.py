@@ -354,6 +354,24 @@ def test_replicas_share_a_drive(site):
     site.follow(finding=site.problem("chunk-4", "disk set"))
 
 
+@repairs("protection", "some buckets have only", "bucket set")
+def test_a_bucket_has_one_copy_that_nobody_chose(site):
+    site.start(drives=4)
+    site.run("bucket", "add", "chosen", "--copies=1")
+    site.run("settings", "set", "copies=1", "coded=")
+    with site.stopped():
+        pass
+    assert site.http.s3("PUT", "/forgotten").status == 200
+    site.put("large", 2 * MIB, bucket="forgotten")
+    site.wait_ok()  # one copy is the default that the owner chose
+    site.run("settings", "set", "coded=auto")
+    with site.stopped():
+        pass
+    assert "drives for 3: forgotten. " in site.problem()["text"]
+    assert not site.status()["protection"]["survives_drive"]
+    site.follow()
+
+
 # ---- mirrors
 
 

@@ -140,8 +140,8 @@ _OBJECT_PORT = [
     Step("GET /buckets/b/policy", 404, "NoSuchBucketPolicy"),
     Step("PUT /buckets/b/access", 200, body={"access": "public-read"}),
     Step("GET /buckets/b/access", 200, '"access":"public-read"'),
-    Step("PUT /buckets/b/copies", 200, body={"copies": 1}),
-    Step("GET /buckets/b/copies", 200, '"copies":1'),
+    Step("PUT /buckets/b/copies", 200, body={"copies": 2}),
+    Step("GET /buckets/b/copies", 200, '"copies":2'),
     *(
         step
         for objects in ("/objects", "/buckets/b/objects")

@@ -229,10 +229,7 @@ def _erasure_coded_read_outage_reason(facts: StatusFacts, zones: Zones, down_dae
                 "be read"
             )
     if facts.repair is not None and facts.repair.fragile:
-        return (
-            f"{plural(facts.repair.fragile, 'erasure-coded chunk')} may need this disk until the steward has finished "
-            "its repair"
-        )
+        return f"{plural(facts.repair.fragile, 'chunk')} may need this disk until the steward has finished its repair"
     return None
 
 

@@ -10,12 +10,12 @@ from api.host.backup.destination import LostContent, LostObject
 from api.host.backup.streams import SortedLookup, SortedRecords
 from api.operator.admin.check.trace import listed_version_id
 from chunkd.protocol.chunk_format import ID_BYTES
-from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme
+from metaraft.protocol.model import DEFAULT_SPACE, ErasureCoded, Scheme, parse_scheme
 from metaraft.protocol.queries.chunks import ChunkReferences, FindChunks, ListedChunk
 from metaraft.query.chunks import all_chunk_references, find_chunks
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_stripe, rows_with_prefix, schemes_with_chunk_rows
-from metaraft.rows.schema import Kind, Reader, parse_scheme, space_key
+from metaraft.rows.schema import Kind, Reader, space_key
 from metaraft.snapshot.snapshot_file import open_snapshot
 
 LISTED_OBJECTS_MAX = 1000

@@ -325,14 +325,15 @@ class FolderSet(ExitStack):
     def _remedy_for_drive_failure(self, one: HostFolder) -> str:
         if len(self.folders) == 1:
             return "Stop the server, unmount the drive, and repair it with fsck. If it is broken, restore a backup"
-        if one.is_detached or self._has_quorum_without_folders([other for other in self.folders if other.failure]):
+        if one.is_detached or self.has_quorum_without_folders([other for other in self.folders if other.failure]):
             return "Unmount it, and mount an empty drive in its place"
         return (
             "Stop the server, and repair the drive with fsck. If it is broken, mount an empty one; "
             "the next start then prints the recovery command"
         )
 
-    def _has_quorum_without_folders(self, lost: Sequence[HostFolder]) -> bool:
+    def has_quorum_without_folders(self, lost: Sequence[HostFolder]) -> bool:
+        """Return whether the other folders have a majority of the members."""
         members = self.config.member
         return 2 * sum(self.folder_of_node(node.name) not in lost for node in members) > len(members)
 

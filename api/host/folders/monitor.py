@@ -3,8 +3,9 @@
 For a server, it also releases a failed drive, creates new nodes on a replaced drive, and starts the task that adds new
 drives.
 
-* A drive that is not writable is released if the other drives have a majority of the members. It is used again if some
-  chunks cannot be read without it, because a file system that has shut down may still serve reads.
+* A drive that is not writable is released if the other drives have a majority of the members, and the status has proven
+  that all chunks can be read without it. Otherwise it stays in use, because a file system that has shut down may still
+  serve reads.
 * If a node has given up although its drive works, it is started once more. If it gives up again, the task `ReplaceNode`
   replaces it. That task runs the same checks as the operator's commands, so it never drops a last replica or loses the
   quorum.
@@ -36,7 +37,7 @@ from cluster.local.hosts import is_reachable_by_other_hosts
 from cluster.local.supervisor import STORE_SUFFIX, STORED, SupervisedNode, Supervisor
 from cluster.local.takeover import enclosing_minio_folder
 from cluster.text import plural
-from cluster.work_folder import FINDINGS_FILE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
+from cluster.work_folder import FINDINGS_FILE, KEEP_DRIVE, RUN_NAME, UNSTORED_FILE, FolderFinding, is_work_folder
 
 SCAN_INTERVAL_S = 10.0
 """The interval between two scans of the folders while all is well."""
@@ -56,8 +57,12 @@ REPLACEMENT_PERIOD_S = 3600.0
 another."""
 
 _KEEP_DRIVE_REMEDY = (
-    "Do not replace this drive, because some objects have no other copy. Save what it still serves, then stop the "
+    f"{KEEP_DRIVE}, because some objects have no other copy. Save what it still serves, then stop the "
     "server, and repair the drive with fsck"
+)
+_WAIT_REMEDY = (
+    f"{KEEP_DRIVE} yet, because it is not known whether all objects can be read without it. Wait for the repair, "
+    "or run `trilith disk remove` with this folder, which checks every object"
 )
 
 
@@ -83,8 +88,9 @@ class FolderMonitor:
         self._added_folders: list[HostFolder] = []
         self._is_handling_failed_drives = False
         self._to_close: list[HostFolder] = []  # the failed folders whose nodes have stopped
-        # The folders on failed drives that are still needed to read some chunks.
-        self._needed_failed_folders: list[HostFolder] = []
+        # The failed folders and the disks that did not work at the last check, and whether objects needed them.
+        self._checked_failure: tuple[list[HostFolder], set[str]] = [], set()
+        self._are_failed_drives_needed: bool | None = None
 
     async def run(self) -> None:
         """Watch the host's folders, and return when the host must restart from a temporary work folder.
@@ -219,12 +225,8 @@ class FolderMonitor:
 
     def _findings(self) -> list[FolderFinding]:
         folders = self._folders
-        needed = {
-            str(enclosing_minio_folder(one.path))
-            for one in self._needed_failed_folders
-            if one.failure and len(folders.folders) > 1
-        }
-        found = [replace(one, remedy=_KEEP_DRIVE_REMEDY) if one.folder in needed else one for one in folders.findings()]
+        remedy = self._remedy_that_keeps_failed_drives()
+        found = [replace(one, remedy=remedy) if one.failure and remedy else one for one in folders.findings()]
         found += self._failed_replacements.values()
         for one in filter(self._is_folder_being_rebuilt, folders.folders):
             path, nodes = str(enclosing_minio_folder(one.path)), self._node_names_in_folder(one)
@@ -245,6 +247,14 @@ class FolderMonitor:
         # separate problem.
         nodes = (*layout.leaving, *sorted(new - self._supervisor.failures.keys()))
         return [*found, FolderFinding("degraded", text, nodes=nodes, progress=True)]
+
+    def _remedy_that_keeps_failed_drives(self) -> str:
+        """Return the remedy for the failed drives if objects need them or may need them, or else the empty string."""
+        failed = [one for one in self._folders.folders if one.failure]
+        is_needed = self._are_failed_drives_needed if failed == self._checked_failure[0] else None
+        if len(self._folders.folders) == 1 or is_needed is False:
+            return ""
+        return _KEEP_DRIVE_REMEDY if is_needed else _WAIT_REMEDY * self._folders.has_quorum_without_folders(failed)
 
     def _is_folder_being_rebuilt(self, folder: HostFolder) -> bool:
         """Return whether a node in this working folder is being replaced, or is about to be."""
@@ -290,14 +300,13 @@ class FolderMonitor:
         """Stop the nodes on failed drives so that the drives can be unmounted, or restart them if the cluster needs
         them."""
         with suppress(TrilithError):
-            facts = await self._read_status()
             failed = [one for one in self._folders.folders if one.failure]
+            facts = await self._read_status()
             names = {name for one in failed for name in self._node_names_in_folder(one)}
-            if (facts.get("under_replicated") or {}).get("unreachable"):
-                self._needed_failed_folders = failed
+            self._record_whether_drives_are_needed(failed, names, facts)
             voters = [one for one in facts["members"] if not one["joining"]]
             others = [one for one in voters if one["name"] not in names]
-            is_spare = failed != self._needed_failed_folders and 2 * len(others) > len(voters)
+            is_spare = self._are_failed_drives_needed is False and 2 * len(others) > len(voters)
             for child in [child for child in self._supervisor.children if child.name in names]:
                 if is_spare:
                     await self._supervisor.stop_node_on_failed_drive(child)
@@ -308,6 +317,21 @@ class FolderMonitor:
                 self._supervisor.changed.set()
         await trio.sleep(TROUBLE_SCAN_INTERVAL_S)
         self._is_handling_failed_drives = False
+
+    def _record_whether_drives_are_needed(
+        self, failed: list[HostFolder], nodes: set[str], facts: dict[str, Any]
+    ) -> None:
+        """Record whether objects need the failed drives, on which `nodes` run.
+
+        An earlier answer is kept while the status has none and no other disk has failed. A drive also stays needed
+        while chunks are lost, because reads from a failed drive make its replicas count as corrupt.
+        """
+        faulty = nodes | {one["name"] for one in facts["chunkds"] if one["state"] not in ("ok", "starting", "full")}
+        is_same = failed == self._checked_failure[0] and faulty <= self._checked_failure[1]
+        before, is_needed = self._are_failed_drives_needed if is_same else None, facts.get("needs_failed_disks")
+        if is_needed is None or (before and (facts.get("under_replicated") or {}).get("lost")):
+            is_needed = before
+        self._checked_failure, self._are_failed_drives_needed = (failed, faulty), is_needed
 
     def _node_names_in_folder(self, folder: HostFolder | None) -> tuple[str, ...]:
         names = (child.name for child in self._supervisor.children)

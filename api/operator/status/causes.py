@@ -14,8 +14,11 @@ from msgspec.structs import replace
 
 from api.operator.schema import Finding
 from api.operator.status.report import ClassifiedFinding, StatusInputs, join_names
+from cluster.work_folder import KEEP_DRIVE
 
 DRIVE_LOSS_NOT_TOLERATED_YET = "The loss of a drive cannot be tolerated yet"
+
+_KEEP_FAILED_DRIVES = "Try to bring the failed disks back before you replace any, because some objects need them"
 
 DETAILS_MAX = 8
 _DETAIL_CHARACTERS_MAX = 200
@@ -75,10 +78,12 @@ def _merge_into_cause(
         if finding.progress
         else _describe_client_and_data_impact(survey, is_blocked=is_blocked)
     )
+    is_disk_needed = survey.facts.needs_failed_disks and any(one.name in cause.nodes for one in survey.facts.chunkds)
+    warning = _KEEP_FAILED_DRIVES * bool(is_disk_needed and not finding.progress and KEEP_DRIVE not in cause.remedy)
     return replace(
         finding,
         severity="unavailable" if any(one.severity == "unavailable" for one in effects) else finding.severity,
-        text=". ".join(filter(None, (finding.text, verdict, cause.remedy))),
+        text=". ".join(filter(None, (finding.text, verdict, warning, cause.remedy))),
         cause=cause.name,
         details=tuple(shorten(one, _DETAIL_CHARACTERS_MAX) for one in dict.fromkeys(details))[:DETAILS_MAX],
     )
@@ -90,12 +95,13 @@ def _describe_client_and_data_impact(survey: StatusInputs, *, is_blocked: bool) 
     if survey.space is None:
         return "Clients are not served, and the state of the data is not known"
     service = "Clients can only read" if is_blocked else "Clients are served"
-    working = sum(one.up and not one.drive_fault for one in facts.members)
     if "replicas" in facts.unknown:
         return f"{service}, and the state of the data is not known"
     if under_replicated is not None and (under_replicated.unreachable or under_replicated.lost):
         return f"{service}, but some objects are unreachable"
-    if survey.is_at_risk or (working < 2 and len(facts.chunkds) < 3):
+    if facts.at_risk is None:
+        return f"{service}, and it is not known yet whether data is at risk"
+    if facts.at_risk:
         return f"{service}, {'and' if is_blocked else 'but'} data is at risk: another failure can lose objects"
     return f"{service}, and no data is at risk"
 
@@ -113,7 +119,8 @@ def _describe_drive_loss_tolerance(survey: StatusInputs) -> str:
     is_safe = (
         all(one.role != "unreachable" and not one.catch_up and not one.is_learner for one in survey.members)
         and all(one.state == "ok" for one in facts.chunkds)
-        and not (under_replicated or survey.is_at_risk or facts.rewrites or space is None or space.converting)
+        and facts.at_risk is False
+        and not (under_replicated or facts.rewrites or space is None or space.converting)
         and layout is not None
         and layout.survives_drive
         and not layout.single_copy_buckets

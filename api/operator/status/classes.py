@@ -1,13 +1,12 @@
 """The status section for storage classes: their content, their free space, and whether they have enough disks."""
 
-from collections.abc import Collection
-
+from api.core.data.coding.bucket_schemes import tolerated_disk_losses
 from api.core.data.layout import capacity, natural_sort_key, usable_bytes, usable_erasure_coded_bytes
 from api.core.data.write_targets import too_few_disks_error
-from api.operator.schema import ClassFacts
+from api.operator.schema import ClassFacts, StatusFacts
+from api.operator.status.codings import read_redundancy_schemes_in_use
 from api.operator.status.report import SectionReport, StatusInputs
 from api.runtime.http.counters import MetricDefinition
-from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Refused
 from cluster.text import plural
 from metaraft.protocol.classes import STANDARD, describe_disk_shortage, pool_disks, writable_disks
@@ -49,7 +48,11 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         max(0, total.objects - sum(one.objects for one in others)),
     )
     reserve = survey.config.limits.disk_reserve_bytes
-    facts.classes = [_build_class_status(one, space, statuses, reserve) for one in (standard, *others)]
+    facts.classes = [_build_class_status(one, space, survey, reserve) for one in (standard, *others)]
+    # The buckets in STANDARD have schemes of their own, so the weakest of them decides what may be lost.
+    schemes, first = await survey.read_once_per_poll(read_redundancy_schemes_in_use), facts.classes[0]
+    first.survives_disks = min([first.survives_disks, *map(tolerated_disk_losses, schemes)])
+    first.survives_zone &= first.survives_disks > 0
     facts.usable_bytes = facts.classes[0].usable_bytes
     for name, defined in space.classes.items():
         scheme, remedy = defined.storage_class.scheme, ("class", "set", name, "--disks", "NAMES")
@@ -62,13 +65,18 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     report.add_metrics(_CLASSES, facts.classes, **{"class": "name"})
 
 
-def _build_class_status(
-    defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeStatus], reserve: int
-) -> ClassFacts:
-    scheme = defined.storage_class.scheme
+def limit_tolerance_to_proven_losses(facts: StatusFacts) -> None:
+    """Lower the number of disks that each storage class may lose, while chunks lack replicas or fragments."""
+    for one in facts.classes if facts.under_replicated else ():
+        one.survives_disks = min(one.survives_disks, int(facts.at_risk is False))
+        one.survives_zone &= one.survives_disks > 0
+
+
+def _build_class_status(defined: DefinedClass, space: SpaceInfo, survey: StatusInputs, reserve: int) -> ClassFacts:
+    scheme, statuses = defined.storage_class.scheme, survey.writable_statuses
     disks = {disk.disk_id: disk for disk in pool_disks(space.disks, scheme.pool)}
     shares = any(disk.pool != scheme.pool for disk in disks.values())
-    own = [status for status in statuses if status.disk_id in disks]
+    own = [status for status in survey.statuses if status.disk_id in disks]
     disk_capacity, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
     if isinstance(scheme, ErasureCoded):
         text, usable = f"{scheme.k}+{scheme.m}", usable_erasure_coded_bytes(space.disks, statuses, scheme, reserve)

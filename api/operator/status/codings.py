@@ -47,11 +47,11 @@ _CODINGS: tuple[MetricDefinition[CodingFacts], ...] = (
 
 
 async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) -> None:
-    """Report the erasure-coded chunks that one more failure would destroy, and the schemes that lack disks."""
+    """Report the chunks that one more failure would destroy, and the schemes that lack disks."""
     if space.repair is not None and space.repair.fragile:
         chunks = plural(space.repair.fragile, "chunk")
         text, repair = (
-            f"{chunks} with erasure coding would not survive the loss of another zone",
+            f"{chunks} would not survive the loss of another zone",
             repair_command(survey, report),
         )
         is_progress = not repair and all(one.state == "ok" for one in survey.facts.chunkds)
@@ -79,7 +79,7 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
             text = f"too few disks for {buckets if names else 'objects that are waiting to be rewritten'}: {reason}"
             report.add("degraded", text, "disk", "add", "NEW_FOLDER", node=next(iter(layout.leaving), ""))
         usable = (
-            usable_erasure_coded_bytes(space.disks, survey.statuses, scheme, reserve)
+            usable_erasure_coded_bytes(space.disks, survey.writable_statuses, scheme, reserve)
             if names or scheme == default
             else None
         )

@@ -223,6 +223,7 @@ class StatusReader:
         facts.unknown = [name for name in SUBJECTS if name in causes]
         for host in facts.hosts:
             host.needed = "" if host.state == "down" else stopping.why_host_is_needed(survey, host)
+        classes.limit_tolerance_to_proven_losses(facts)
         report_growth(self._growth, facts, reports["disks"])
         for cause, names in group_by(facts.unknown, causes.__getitem__).items():
             overall.add(

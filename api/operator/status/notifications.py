@@ -45,7 +45,8 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
         else:
             report.add("degraded" if stuck else "advice", text, "target", "list", since_ms=since_ms)
     if targets:
-        behind = f"{len(late)} behind" if late else "up to date"
+        waiting = sum(one.lag for one in targets)
+        behind = f"{len(late)} behind" if late else f"{plural(waiting, 'change')} waiting" if waiting else "up to date"
         missed = f", {count:,} skipped or dropped" if (count := sum(one.missed for one in targets)) else ""
         delivered = f"{sum(one.delivered for one in targets):,} delivered{missed}"
         report.add("fact", f"notifications: {plural(len(targets), 'target')}, {behind}; {delivered}")

@@ -8,22 +8,25 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * The lost disks have at most m fragments of any stripe.
 """
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import replace
 from dataclasses import dataclass, field
 
 from api.core.data.coding.bucket_schemes import has_owner_chosen_scheme
 from api.core.data.coding.placement import unsupported_coding_reason
 from api.core.data.layout import DiskLocation, HardwareLayout, group_by
-from api.operator.schema import ProtectionFacts, StatusFacts
+from api.operator.schema import ProtectionFacts, Severity, StatusFacts
 from api.operator.status.codings import ADVISED_BUCKETS_MAX, read_erasure_schemes_in_use, read_redundancy_schemes_in_use
-from api.operator.status.replicas import phrase_chunks_have, read_chunk_sample, read_damaged_chunks
+from api.operator.status.replicas import phrase_chunks_have, read_damaged_chunks
 from api.operator.status.report import NAMES_MAX, SectionReport, StatusInputs, join_names
 from api.operator.status.rewrites import read_rewrites
+from api.operator.status.risk import is_converting, read_first_chunks
 from api.runtime.http.counters import MetricDefinition
-from cluster.local.server_layout import COPIES, should_grow_to_three_copies
+from cluster.local.server_layout import COPIES, read_layout, should_grow_to_three_copies
 from cluster.ports import routable_host_of
+from cluster.text import plural
 from cluster.work_folder import server_folders
+from metaraft.protocol.classes import writable_disks
 from metaraft.protocol.model import ErasureCoded, Replicated, Scheme, SpaceInfo, scheme_for_part
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
@@ -72,19 +75,16 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
         if not one.joining and any(one.slot == member.slot for member in survey.meta.config.member)
     ]
     coded, rewrites = await read_erasure_schemes_in_use(survey), await survey.read_once_per_poll(read_rewrites)
-    single = sorted(
-        one
-        for by, names in (await survey.read_once_per_poll(read_redundancy_schemes_in_use)).items()
-        if by.disks == 1
-        for one in names
-    )
+    buckets = await survey.read_once_per_poll(read_redundancy_schemes_in_use)
+    single = sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
+    survey.memory.chosen_buckets &= {name for by, names in buckets.items() if by.disks < COPIES for name in names}
     if layout.may_replicas_share_hardware:
-        page = await survey.read_once_per_poll(read_chunk_sample)
-        counted = 0 if page.cursor is None or space.repair is None else space.repair.crowded
+        page = await survey.read_once_per_poll(read_first_chunks)
+        counted = space.repair.crowded if page.unread and space.repair else 0
         chunks = {one.row_id: one for one in (*page.chunks, *await survey.read_once_per_poll(read_damaged_chunks))}
         facts.crowded = max(layout.count_chunks_sharing_hardware(chunks.values()), counted)
         if facts.crowded:
-            about, files = "" if page.cursor is None else "at least ", "replicas or fragments" if coded else "replicas"
+            about, files = "at least " * bool(page.unread), "replicas or fragments" if coded else "replicas"
             report.add(
                 "degraded",
                 f"{about}{phrase_chunks_have(facts.crowded)} several {files} on one host or drive",
@@ -108,7 +108,14 @@ async def read(survey: StatusInputs, space: SpaceInfo, report: SectionReport) ->
     # The chunks of objects that await conversion to a new scheme count as under-replicated only after the conversion.
     elif space.converting:
         facts.protection.summary.append("objects keep their previous protection until they are converted")
-    if len({site.host for site in layout.sites}) >= COPIES and should_grow_to_three_copies(survey.config):
+    is_unprotected = await _report_buckets_with_few_copies(survey, space, disks, report)
+    if not single and await _report_single_copies_in_conversion(survey, report):
+        is_unprotected = survey.has_unconverted_single_copies = True
+    if is_unprotected:
+        protection, later = facts.protection, ", once all objects have more than one copy"
+        protection.survives_host = protection.survives_drive = False
+        protection.summary = [line + later * line.startswith("survives") for line in protection.summary]
+    elif len({site.host for site in layout.sites}) >= COPIES and should_grow_to_three_copies(survey.config):
         await _recommend_three_copies(survey, report)
     report.add_metrics(_PROTECTION, [facts.protection])
     report.add_metrics(_CROWDING, [facts])
@@ -130,6 +137,57 @@ def _locations_with_current_drives(survey: StatusInputs, sites: Sequence[DiskLoc
         for name in {*folder.nodes} - up
     }
     return [replace(site, drive=current.get(site.name, site.drive)) for site in sites]
+
+
+async def _report_buckets_with_few_copies(
+    survey: StatusInputs, space: SpaceInfo, disks: Sequence[DiskLocation], report: SectionReport
+) -> bool:
+    """Report the buckets of a server that have fewer copies than its drives allow, although nobody chose that number.
+    Return whether such a bucket has a single copy."""
+    config, writable = survey.config, {disk.disk_id for disk in writable_disks(space.disks, 0)}
+    drives = {(site.host, site.drive) for site in disks if site.drive and site.disk_id in writable}
+    hosts, allowed = len({host for host, _ in drives}), min(COPIES, len(drives))
+    if not config.is_server or allowed < 2 or (server := read_layout(config)).is_changing:
+        return False
+    buckets = await survey.read_once_per_poll(read_redundancy_schemes_in_use)
+    is_default_chosen = not config.coded and not server.has_automatic_redundancy(config)
+    # With several hosts, `_recommend_three_copies` covers the buckets with two copies.
+    for copies in range(1, allowed if hosts == 1 else 2):
+        if is_default_chosen and copies == config.copies:
+            continue
+        if names := await _find_buckets_without_chosen_scheme(survey, buckets.get(Replicated(copies), ())):
+            has = f"{plural(copies, 'copy', 'copies')}, although there are drives for {allowed}"
+            text = f"some buckets have only {has}: {join_names(names)}. To keep that number, set it for the bucket"
+            # Two hosts keep one copy by default, because with two copies the loss of either host stops all writes.
+            severity: Severity = "degraded" if copies == 1 and hosts != 2 else "advice"
+            report.add(severity, text, "bucket", "set", names[0], "--copies", str(allowed))
+            return copies == 1
+    return False
+
+
+async def _find_buckets_without_chosen_scheme(survey: StatusInputs, names: Iterable[str]) -> list[str]:
+    """Return up to `ADVISED_BUCKETS_MAX` of these buckets whose owners have not chosen a scheme. A choice is permanent,
+    so a bucket that has one is queried only once."""
+    found: list[str] = []
+    for name in (name for name in names if name not in survey.memory.chosen_buckets):
+        if await has_owner_chosen_scheme(survey.calls, name):
+            survey.memory.chosen_buckets.add(name)
+        else:
+            found.append(name)
+        if len(found) == ADVISED_BUCKETS_MAX:
+            break
+    return found
+
+
+async def _report_single_copies_in_conversion(survey: StatusInputs, report: SectionReport) -> bool:
+    """Report that objects still have a single copy although no bucket has, and return whether that is the case."""
+    if not await is_converting(survey):
+        return False
+    first = await survey.read_once_per_poll(read_first_chunks)
+    if all(scheme.disks > 1 for scheme in first.unread.union(chunk.scheme for chunk in first.chunks)):
+        return False
+    report.add("degraded", "objects may have only one copy until they are converted", progress=True)
+    return True
 
 
 async def _recommend_three_copies(survey: StatusInputs, report: SectionReport) -> None:

@@ -36,7 +36,7 @@ _REPAIR: tuple[MetricDefinition[RepairFacts], ...] = (
     ),
     (
         "trilith_fragile_stripes",
-        "Erasure-coded chunks that would not survive the loss of a zone.",
+        "Chunks that would not survive the loss of a zone, apart from single copies.",
         lambda one: one.fragile,
     ),
     (

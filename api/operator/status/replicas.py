@@ -4,11 +4,11 @@ The steward's replica scan is exact but late. It takes time, and it counts the r
 that disk is declared absent. So the status adds what can be determined immediately:
 
 * It reads the rows of the chunks that daemons report as corrupt or missing.
-* It reads one page of chunk rows while replicas are in doubt, or while several disks share a host or a drive. Replicas
-  are in doubt if a disk cannot be reached, or if writers have reported chunks that the steward has yet to handle. Chunk
-  ids are hashes, so the page is a random sample. In a small cluster it has all chunks.
+* It reads the first chunk rows of each scheme while replicas are in doubt, or while several disks share a host or a
+  drive. Replicas are in doubt if a disk has failed or cannot be reached, or if writers have reported chunks that the
+  steward has yet to handle. In a small cluster, these rows cover all chunks.
 
-If replicas are in doubt and the sample is incomplete, the number of under-replicated chunks is only a lower bound. The
+If replicas are in doubt and some rows were not read, the number of under-replicated chunks is only a lower bound. The
 same holds after a writer has crashed or reports have overflowed, until the steward has scanned all chunks.
 """
 
@@ -28,6 +28,14 @@ from api.operator.status.backups import host_with_backup
 from api.operator.status.codings import read_erasure_schemes_in_use
 from api.operator.status.repair import repair_command, report_repair
 from api.operator.status.report import SectionReport, StatusInputs, join_names
+from api.operator.status.risk import (
+    FirstChunks,
+    assess_data_risk,
+    is_converting,
+    read_first_chunks,
+    read_schemes_without_chunks,
+    working_disks,
+)
 from api.runtime.http.counters import MetricDefinition
 from api.runtime.http.timestamps import iso_time_in_seconds
 from api.runtime.workers.states import LostObjects
@@ -36,13 +44,11 @@ from cluster.text import plural
 from metaraft.protocol.commands.backups import BackupRun
 from metaraft.protocol.model import SpaceInfo, UnderReplicated
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
-from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import chunk_redundancy
-from metaraft.protocol.zones import Zones
 
-SAMPLE_MAX = 1000
-"""The maximum number of chunk rows that the status reads for its random sample, and separately for the chunks reported
-as corrupt or missing. Each set fits in one page of a query."""
+DAMAGED_MAX = 1000
+"""The maximum number of chunks reported as corrupt or missing whose rows the status reads. They fit in one page."""
 
 _UNDER_REPLICATED_METRICS: tuple[MetricDefinition[UnderReplicatedFacts], ...] = (
     ("trilith_under_replicated_chunks", "Chunks with too few reachable replicas.", lambda one: one.chunks),
@@ -112,18 +118,13 @@ def _backups_to_search_for_lost_objects(
     return sorted(later, key=lambda one: (one[1].revision < lost.newest, one[1].progress.lost_chunks > 0))
 
 
-async def read_chunk_sample(survey: StatusInputs) -> ChunksFound:
-    """Read the first page of chunk rows, which is a random sample because chunk ids are hashes."""
-    return await survey.calls.read(ListChunks(limit=SAMPLE_MAX))
-
-
 async def read_damaged_chunks(survey: StatusInputs) -> list[ListedChunk]:
     """Read the metadata rows of the chunks that have a replica or fragment reported as corrupt or missing. The disks
     with the damaged files are removed from the returned rows."""
     damaged = _damaged_files(survey)
     return [
         _chunk_without_damaged_replicas(one, damaged)
-        for one in await find_chunks_by_id(survey.calls, tuple(islice(damaged, SAMPLE_MAX)))
+        for one in await find_chunks_by_id(survey.calls, tuple(islice(damaged, DAMAGED_MAX)))
     ]
 
 
@@ -191,11 +192,15 @@ async def _find_under_replicated_chunks(survey: StatusInputs, space: SpaceInfo) 
     damaged = _damaged_files(survey)
     has_reports = bool(survey.nodes.queued_reports) or any(status.short for status in survey.statuses)
     reported = await survey.read_once_per_poll(read_damaged_chunks)
-    sample: tuple[ListedChunk, ...] = ()
-    is_complete = False
-    if away or has_reports or HardwareLayout.from_registered_disks(space, survey.nodes).may_replicas_share_hardware:
-        page = await survey.read_once_per_poll(read_chunk_sample)
-        sample, is_complete = page.chunks, page.cursor is None
+    are_rows_needed = (
+        has_reports
+        or len(working_disks(survey)) < len(disks_in_use(space))
+        or space.under_replicated is not None
+        or HardwareLayout.from_registered_disks(space, survey.nodes).may_replicas_share_hardware
+        or await is_converting(survey)
+    )
+    first = await survey.read_once_per_poll(read_first_chunks if are_rows_needed else read_schemes_without_chunks)
+    sample = [_chunk_without_damaged_replicas(chunk, damaged) for chunk in first.chunks]
 
     def is_suspect(chunk: ListedChunk) -> bool:
         """Return whether a chunk may be under-replicated. If the result is false and the chunk's row lists too few
@@ -203,12 +208,15 @@ async def _find_under_replicated_chunks(survey: StatusInputs, space: SpaceInfo) 
         return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
 
     suspects = {chunk.row_id: chunk for chunk in reported}
-    suspects |= {chunk.row_id: _chunk_without_damaged_replicas(chunk, damaged) for chunk in sample if is_suspect(chunk)}
+    suspects |= {chunk.row_id: intact for chunk, intact in zip(first.chunks, sample, strict=True) if is_suspect(chunk)}
     under_replicated, lost, unreachable = _count_chunks_by_redundancy(suspects.values(), reachable.keys())
-    zones, working = Zones.from_disks(space.disks), reachable.keys() - _read_only_disks(survey)
-    survey.is_at_risk = not all(
-        zones.is_stored_durably(chunk.scheme, [working & {*holders} for holders in chunk.file_holders])
-        for chunk in (*suspects.values(), *(one for one in sample if not working >= {*one.holders}))
+    is_damage_listed = len(damaged) <= DAMAGED_MAX and all(one.bad_count <= len(one.bad) for one in survey.statuses)
+    survey.facts.at_risk, survey.facts.needs_failed_disks = assess_data_risk(
+        survey,
+        space,
+        FirstChunks((*reported, *sample), first.unread),
+        are_reports_pending=has_reports or _awaits_replica_scan(survey, space),
+        is_damage_listed=is_damage_listed,
     )
     repair = space.repair
     is_scanned = repair is not None and (repair.step == "done" or (repair.step != "counting" and repair.chunks > 0))
@@ -217,17 +225,13 @@ async def _find_under_replicated_chunks(survey: StatusInputs, space: SpaceInfo) 
     is_unscanned = has_reports or not all(is_disk_down_too_long(disk, scanned_ms, absent_after_s) for disk in away)
     stored = space.under_replicated or UnderReplicated(0, chunks=0)
     under_replicated, lost = max(under_replicated, stored.chunks or 0), max(lost, stored.lost)
-    is_unknown = stored.chunks is None or is_searching or (is_unscanned and not is_complete)
-    is_unknown |= _awaits_replica_scan(survey, space) or len(damaged) > SAMPLE_MAX
+    is_unknown = stored.chunks is None or is_searching or (is_unscanned and bool(first.unread))
+    is_unknown |= _awaits_replica_scan(survey, space) or not is_damage_listed
     return (
         UnderReplicatedFacts(under_replicated or None, lost, unreachable, is_unknown)
         if under_replicated or is_unknown
         else None
     )
-
-
-def _read_only_disks(survey: StatusInputs) -> set[bytes]:
-    return {bytes.fromhex(one.disk_id) for one in survey.facts.chunkds if one.state == "read_only"}
 
 
 def _awaits_replica_scan(survey: StatusInputs, space: SpaceInfo) -> bool:

@@ -118,6 +118,8 @@ class StatusPollState:
     quorum_since_s: float = 0.0
     # Cache of the buckets that use each erasure coding scheme. The first element is the cache's expiry time.
     schemes: tuple[float, dict[Scheme, list[str]]] = (-math.inf, {})
+    # The buckets with few copies whose owners are known to have chosen that number.
+    chosen_buckets: set[str] = field(default_factory=set)
     # Cache of the LDAP check: its expiry time, the missing policies and the failing servers.
     ldap: tuple[float, list[str], list[str]] = (-math.inf, [], [])
     addresses: dict[str, set[str]] = field(default_factory=dict)  # DNS cache: the addresses of each host name
@@ -155,7 +157,7 @@ class StatusInputs:
     restarting: set[str] = field(default_factory=set)  # hosts that were stopped cleanly, or are starting
     # Nodes whose state is already explained by a status entry about their host or folder.
     covered: set[str] = field(default_factory=set)
-    is_at_risk: bool = False  # whether some chunks would not survive the loss of one more zone
+    has_unconverted_single_copies: bool = False  # whether objects may have one copy although no bucket has
     _shared: dict[object, Any] = field(default_factory=dict)
     _locks: dict[object, trio.Lock] = field(default_factory=dict)
 
@@ -171,6 +173,11 @@ class StatusInputs:
     def statuses(self) -> list[NodeStatus]:
         """The latest statuses of the available disks that have sent one."""
         return [status for status in self.serving_disks.values() if status is not None]
+
+    @property
+    def writable_statuses(self) -> list[NodeStatus]:
+        """The statuses of the available disks whose free space can be used."""
+        return [status for status in self.statuses if status.state != "read_only"]
 
     async def read_once_per_poll[T](self, read: Callable[["StatusInputs"], Awaitable[T]]) -> T:
         """Return the result of `read`, which several status sections need. The function runs only once per status

@@ -109,6 +109,8 @@ def _reasons_disks_are_needed(survey: StatusInputs, space: SpaceInfo, host: Host
             yield f"each object of {user} has only one copy"
         if isinstance(scheme, ErasureCoded) and targets.zones.storable_fragments_max(scheme, here) > scheme.m:
             yield f"objects of {user} may have too many fragments on this host"
+    if survey.has_unconverted_single_copies:
+        yield "objects may have only one copy until they are converted"
     if survey.facts.crowded:
         yield "chunks have several replicas on one host until the steward has spread them"
     under_replicated = survey.facts.under_replicated

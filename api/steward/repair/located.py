@@ -96,11 +96,11 @@ class LocatedChunk:
         return not disks.zones.has_avoidable_zone_sharing(chunk.scheme, chunk.holders)
 
     def is_vulnerable_to_zone_loss(self, zones: Zones, absent: Set[bytes]) -> bool:
-        """Return whether the chunk is an erasure-coded stripe that is readable, but would not survive the loss of a
-        zone."""
-        if not self.chunk.fragments or self.expected_redundancy().state == "lost":
+        """Return whether the chunk is readable and should survive the loss of a zone, but would not survive that loss
+        without the `absent` disks."""
+        if self.chunk.scheme.disks == 1 or self.expected_redundancy().state == "lost":
             return False
-        return not zones.is_stored_durably(self.chunk.scheme, [one.there - absent for one in self.files])
+        return not zones.survives_domain_loss(self.chunk.scheme, [one.there - absent for one in self.files])
 
     def confirmed_redundancy(self) -> Redundancy:
         """Return the chunk's redundancy, counting only the files that responding daemons have confirmed."""

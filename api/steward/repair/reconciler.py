@@ -535,7 +535,10 @@ class Reconciler:
             if found.lost or space.under_replicated is not None:
                 await self._report_under_replicated(found)
             await trio.sleep(SETTLE_S)
-            found = await self._recheck_under_replicated(found, disks)
+            before, found = found.under_replicated, await self._recheck_under_replicated(found, disks)
+            # The recheck reads only the under-replicated chunks, so it cannot correct the number of fragile chunks.
+            if found.fragile and found.under_replicated < before:
+                self.schedule_check_of_all_chunks()
         self._unanswered = self._daemons_that_missed_scan(found, running)
         for name in self._unanswered:
             record_error(

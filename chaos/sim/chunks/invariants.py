@@ -21,7 +21,7 @@ from cluster.placement import rank_disks
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
-from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts
+from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts, parse_scheme
 from metaraft.protocol.model import Disk as DiskRow
 from metaraft.rows.lookups import (
     all_disks,
@@ -39,7 +39,6 @@ from metaraft.rows.schema import (
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
     Kind,
-    parse_scheme,
     prefix_range_end,
     scheme_bytes,
     space_key,

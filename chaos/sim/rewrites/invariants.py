@@ -22,7 +22,7 @@ from metaraft.check.references import find_wrong_counters
 from metaraft.protocol.check import WrongCounters
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.rewrites import Rewrite, StagePart
-from metaraft.protocol.model import AssembledBody, Inline, Part, Parts, Version
+from metaraft.protocol.model import AssembledBody, Inline, Part, Parts, Version, parse_scheme
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.rewrites import part_sizes, target_storage_format
 from metaraft.protocol.zones import Zones
@@ -42,7 +42,6 @@ from metaraft.rows.schema import (
     Kind,
     chunk_key,
     kind_prefix,
-    parse_scheme,
     space_key,
     version_key,
 )

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from metaraft.protocol.model import ErasureCoded, Replicated, Scheme
+from metaraft.protocol.model import ErasureCoded, Replicated, Scheme, parse_scheme
 from metaraft.rows.schema import (
     Kind,
     access_key_row_key,
@@ -15,7 +15,6 @@ from metaraft.rows.schema import (
     command_results_key,
     invalid_object_key_reason,
     null_version_key,
-    parse_scheme,
     part_key,
     part_number,
     prefix_range_end,

@@ -9,12 +9,12 @@ from metaraft.protocol.commands.classes import AddClass, RemoveClass, SetClassDi
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
-from metaraft.protocol.model import POOLS, ErasureCoded, Replicated
+from metaraft.protocol.model import POOLS, ErasureCoded, Replicated, parse_scheme
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.zones import Zones
 from metaraft.rows.classes import storage_class_key
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import parse_scheme, scheme_bytes
+from metaraft.rows.schema import scheme_bytes
 from tests.metaraft.metadata import disk_id, put, with_bucket
 from tests.metaraft.state.cold_disks import disk
 

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from api.operator.status import replicas
+from api.operator.status import risk
 from api.operator.status.repair import PROGRESS_TIMEOUT_MS
 from api.steward.repair.progress import RepairProgressTracker
 from metaraft.protocol.commands.chunks import DropHolder
@@ -22,10 +22,10 @@ async def test_a_stopped_disk_without_chunks_costs_no_replica() -> None:
         assert "too few" not in await w.shows("degraded", 0, "chunk-1 is down")
 
 
-async def test_a_status_reads_no_chunks_while_all_is_well_and_one_page_otherwise(
+async def test_a_status_reads_no_chunks_while_all_is_well_and_one_page_of_each_scheme_otherwise(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(replicas, "SAMPLE_MAX", 2)
+    monkeypatch.setattr(risk, "PAGE_FILES_MAX", 2)
     async with watched(5) as w:
         queries, read = [], w.cluster.apps.meta.read
         monkeypatch.setattr(w.cluster.apps.meta, "read", lambda query, **o: queries.append(query) or read(query, **o))
@@ -34,11 +34,14 @@ async def test_a_status_reads_no_chunks_while_all_is_well_and_one_page_otherwise
         await until(lambda: len(w.cluster.apps.nodes.up()) == 2)
         code, output = await w.status()
         assert (code, "at least 2 chunks have too few replicas" in output) == (8, True)
-        assert [query for query in queries if isinstance(query, ListChunks)] == [ListChunks(limit=2)]
+        assert [query.limit for query in queries if isinstance(query, ListChunks)] == [
+            2,
+            2,
+        ]
 
 
 async def test_a_sample_without_chunks_of_a_stopped_disk_proves_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replicas, "SAMPLE_MAX", 2)
+    monkeypatch.setattr(risk, "PAGE_FILES_MAX", 2)
     async with watched(chunkds=4) as w:
         await w.commit(ChangeDisk(disk_id(4), weight=0))
         await w.cluster.apps.read_metadata_revision()
@@ -94,7 +97,7 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
 async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
     level: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replicas, "SAMPLE_MAX", 1)
+    monkeypatch.setattr(risk, "PAGE_FILES_MAX", 1)
     spread(monkeypatch, {4: 2})
     async with watched(chunkds=4, stewards=1, level=level) as w:
         await w.commit(ChangeDisk(disk_id(1), weight=0))  # all chunks go to the other three disks

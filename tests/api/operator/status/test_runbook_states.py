@@ -49,7 +49,8 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(4) as w:
         await w.shows("ok", 0, "one drive: no protection against its loss", "on 1 file system\nusable: about ")
         await w.cluster.stop("chunk-2")
-        one_finding = "  chunk-2 is down. Clients are served, and no data is at risk\n    - 4 chunks have too few"
+        at_risk = "Clients are served, but data is at risk: another failure can lose objects"  # there is only one drive
+        one_finding = f"  chunk-2 is down. {at_risk}\n    - 4 chunks have too few"
         await w.shows("degraded", 8, one_finding, "chunk-2    down")
         assert value(await scrape(w.cluster), "trilith_under_replicated_chunks") == 4
         await w.cluster.start("chunk-2")
@@ -59,7 +60,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows(
             "degraded",
             8,
-            "chunk-3 is missing). Clients are served, and no data is at risk. Mount the drive",
+            f"chunk-3 is missing). {at_risk}. Mount the drive",
             "disk replace chunk-3",
             "    - 4 chunks have too few replicas\n",
         )

@@ -33,7 +33,7 @@ def test_a_disk_is_not_stopped_if_coded_objects_could_not_be_read(tmp_path, down
 def test_only_a_disk_that_is_down_is_stopped_while_stripes_are_fragile(tmp_path):
     facts = three_hosts(2)
     facts.repair = facts_of(RepairFacts, seconds_left=None, fragile=3)
-    assert "3 erasure-coded chunks may need this disk" in process._outage_reason(config(tmp_path), "chunk-1", facts)
+    assert "3 chunks may need this disk" in process._outage_reason(config(tmp_path), "chunk-1", facts)
     assert process._outage_reason(config(tmp_path), "chunk-2", facts) is None
 
 

@@ -1,0 +1,155 @@
+"""The status says that no data is at risk, or that a drive may be replaced, only if that holds for all chunks."""
+
+import errno
+import time
+from itertools import combinations, permutations
+
+import pytest
+
+from api.host.folders import folder as host_folder
+from api.operator.status import risk
+from api.steward.repair.repair import Repair
+from cluster.disk import Disk
+from cluster.limits import MIB
+from metaraft.protocol.model import ErasureCoded, Replicated
+from metaraft.protocol.redundancy import chunk_redundancy
+from metaraft.protocol.zones import Zones
+from tests.driver import Site, wait
+
+
+def large_server(drives=4, **options):
+    """A server that has more small objects than the status reads."""
+    risk.PAGE_FILES_MAX = 4
+    (site := Site()).start(drives=drives, **options)
+    for number in range(20):
+        site.put(f"small-{number}", 5000)
+    site.wait_ok()
+    return site, site.servers[0].drives
+
+
+def unplug(site, drive):
+    """Restart the server without one of its drives."""
+    with site.stopped():
+        site.servers[0].command.remove(drive.folder)
+
+
+def abort(drive):
+    drive.failing_syncs = 10**9
+    host_folder.has_file_system_aborted = lambda path: path == drive.folder
+
+
+def shows(site, text):
+    return wait(site.status, lambda facts: text in str(facts["reasons"]))
+
+
+@pytest.mark.parametrize("layout", ["abcd", "abcde", "aabbcc", "aaabcd", "aab"])
+@pytest.mark.parametrize("scheme", [*map(Replicated, (1, 2, 3)), *(ErasureCoded(2, m) for m in (1, 2))], ids=str)
+def test_no_complete_chunk_has_a_lower_margin_than_the_status_assumes(layout, scheme):
+    zones = Zones({bytes([number]): zone for number, zone in enumerate(layout)})
+    if isinstance(scheme, ErasureCoded):
+        stripes = ([[disk] for disk in disks] for disks in permutations(zones.by_disk, scheme.disks))
+        placements = [one for one in stripes if zones.is_stripe_durable(scheme, one)]
+    else:
+        sets = combinations(zones.by_disk, scheme.n)
+        placements = [[disks] for disks in sets if not zones.has_avoidable_zone_sharing(scheme, disks)]
+    for failed in (disks for count in range(4) for disks in combinations(zones.by_disk, count)):
+        assumed = risk._margin_of_complete_chunks(zones, scheme, failed)
+        for placement in placements:
+            left = [{*disks}.difference(failed) for disks in placement]
+            assert assumed < 0 or chunk_redundancy(scheme, left).state != "lost"
+            assert assumed < 1 or zones.survives_domain_loss(scheme, left)
+
+
+@pytest.mark.simulated
+def test_a_scheme_behind_many_small_objects_is_at_risk_and_keeps_its_second_drive():
+    site, drives = large_server()
+    site.run("bucket", "add", "thin", "--coded=3+1")
+    body = site.put("large", 2 * MIB, bucket="thin")
+    unplug(site, drives[3])
+    assert shows(site, "but data is at risk")["needs_failed_disks"] is False
+    abort(drives[2])
+    shows(site, "Do not replace this drive, because some objects have no other copy")
+    time.sleep(20)
+    assert "mount an empty drive" not in str(site.status()["reasons"]) + site.servers[0].running.said
+    assert site.http.s3("GET", "/thin/large").body == body
+
+
+@pytest.mark.simulated
+def test_one_lost_drive_puts_no_data_at_risk_and_a_scan_proves_that_again_after_writes():
+    site, drives = large_server(drives=3, timings={"absent_after_s": 60})
+    assert site.status()["at_risk"] is False
+    unplug(site, drives[2])
+    shows(site, "no data is at risk")
+    site.put("later")
+    assert shows(site, "it is not known yet whether data is at risk")["at_risk"] is None
+    time.sleep(60)
+    shows(site, "no data is at risk")
+
+
+@pytest.mark.simulated
+def test_a_drive_that_fails_during_a_repair_is_kept_until_a_scan_shows_that_no_object_needs_it():
+    site, drives = large_server()
+    site.run("bucket", "add", "two", "--copies=2")
+    for number in range(30):
+        site.put(number, 5000, bucket="two")
+    risk.read_first_chunks.__code__ = risk.read_schemes_without_chunks.__code__  # no row that is read shows a fault
+    site.fail_in("steward-1", Repair, "create_files")
+    drives[3].erase()
+    wait(lambda: "rebuilding" in site.servers[0].running.said)
+    wait(site.status, lambda facts: all(one["state"] == "ok" for one in facts["chunkds"]) and facts["under_replicated"])
+    abort(drives[2])
+    shows(site, "Do not replace this drive yet")
+    time.sleep(20)
+    assert "empty drive" not in str(site.status()["reasons"])
+    site.run("process", "restart", "steward-1", "--force")
+    shows(site, "Unmount it, and mount an empty drive")
+
+
+@pytest.mark.simulated
+def test_a_single_copy_is_at_risk_and_its_missing_drive_is_not_given_up():
+    site, drives = large_server()
+    site.run("bucket", "add", "single", "--copies=1")
+    assert (wait(site.status, lambda facts: facts["at_risk"]))["state"] == "ok"
+    for number in range(20):
+        site.put(number, 5000, bucket="single")
+    risk.PAGE_FILES_MAX = 1000
+    unplug(site, drives[3])
+    assert shows(site, "Try to bring the failed disks back before you replace any")["needs_failed_disks"]
+
+
+@pytest.mark.simulated
+def test_the_number_of_disks_that_may_be_lost_follows_the_weakest_bucket_and_the_failures():
+    site, drives = large_server()
+
+    def may_be_lost(count):
+        wait(lambda: site.status()["classes"][0]["survives_disks"] == count)
+
+    may_be_lost(2)
+    site.run("bucket", "add", "thin", "--coded=3+1")
+    site.put("large", 2 * MIB, bucket="thin")
+    may_be_lost(1)
+    unplug(site, drives[3])
+    shows(site, "but data is at risk")
+    may_be_lost(0)
+
+
+@pytest.mark.simulated
+def test_the_state_is_not_ok_while_objects_wait_to_leave_their_single_copy():
+    site, _ = large_server()
+    site.run("bucket", "add", "single", "--copies=1")
+    site.put("large", 2 * MIB, bucket="single")
+    site.run("process", "stop", "steward-1", "--force")
+    site.run("bucket", "set", "single", "--coded=2+2")
+    assert not shows(site, "objects may have only one copy until they are converted")["protection"]["survives_drive"]
+    site.run("process", "start", "steward-1")
+    site.wait_ok()
+    assert site.status()["protection"]["survives_drive"]
+
+
+@pytest.mark.simulated
+def test_the_free_space_of_a_read_only_disk_is_not_usable():
+    (site := Site()).start("--members=1", command="up", drives=4)
+    before = wait(lambda: site.status()["usable_bytes"])
+    site.fail_in("chunk-4", Disk, "create_new", OSError(errno.EROFS, "Read-only file system"))
+    wait(lambda: site.put(time.time(), 2 * MIB) and site.status()["chunkds"][3]["state"] == "read_only")
+    assert site.status()["usable_bytes"] < 0.8 * before
