@@ -1,7 +1,6 @@
 """`trilith share --public` and `--private`: make a folder of a bucket readable by everybody, or private again."""
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
@@ -22,6 +21,8 @@ def make_folder_public(client: Client, name: Name, origin: Callable[[], str], *,
         raise click.UsageError(f"--public is for a folder, such as {name}/; for one object, give --expires never")
     sent = client.send_json("PUT", f"{bucket_path(name.bucket)}/public", {"listing": listing}, {"folder": folder})
     report, url = decode(sent, dict[str, Any]), f"{origin()}/{name.bucket}/{quote(folder)}"
+    if report["access"] != "public-read" and not _public_folders_containing(report, folder):
+        print_message("warning: a Deny in the bucket's policy overrides this for some or all anonymous requests")
     if as_json:
         print_json({"url": url, **report})
         return
@@ -38,33 +39,29 @@ def make_folder_public(client: Client, name: Name, origin: Callable[[], str], *,
 def make_folder_private(client: Client, name: Name, *, as_json: bool) -> None:
     """Make a public folder private again.
 
-    Raises Refused (StillPublic) if the bucket's access mode or a parent folder keeps it public. Exits with NOT_FOUND if
-    the folder was not public, because its name may be mistyped.
+    Raises Refused (StillPublic) if the public may still access or list keys in it. Exits with NOT_FOUND if the folder
+    was not public, because its name may be mistyped.
     """
-    folder, was_public = with_trailing_slash(name.key), True
-    with suppress(Refused):  # the caller may lack the permission to read the policy
-        before = decode(client.call("GET", f"{bucket_path(name.bucket)}/access"), dict[str, Any])
-        was_public = bool(_public_folders_containing(before, folder))
+    folder = with_trailing_slash(name.key)
     sent = client.call("DELETE", f"{bucket_path(name.bucket)}/public", query={"folder": folder})
     report, closed = decode(sent, dict[str, Any]), f"{name.bucket}/{folder}"
-    if report["access"] == "public-read":
-        remedy = f"`trilith bucket set {name.bucket} --access private`"
-        raise Refused(
-            "StillPublic", f"{closed} is still public, because the whole bucket is; {remedy} makes the bucket private"
-        )
-    for one in _public_folders_containing(report, folder):
-        raise Refused("StillPublic", f"{closed} is still public, because {name.bucket}/{one['folder']} is")
+    exposures = report.get("folder_still_public", ())
+    if "was_public" not in report:  # a server of an earlier release reports only on the entire bucket
+        exposures = [*report.get("still_public", ())]
+        if report["access"] != "private":
+            exposures.append({"by": f"the access mode {report['access']}", "certain": True})
+    if certain := [one for one in exposures if one["certain"]]:
+        remedy = f"; to remove that access, run {certain[0]['remedy']}" if "remedy" in certain[0] else ""
+        raise Refused("StillPublic", f"{closed} is still public through {certain[0]['by']}{remedy}")
     if as_json:
         print_json(report)
+    was_public = report.get("was_public", True)
+    result = "is closed to the public, with exceptions" if exposures else "is private again"
     print_message(
-        f"{escape_for_terminal(closed)} "
-        f"{'is private again' if was_public else 'was not a public folder, so nothing has changed'}"
+        f"{escape_for_terminal(closed)} {result if was_public else 'was not a public folder, so nothing has changed'}"
     )
-    for one in report.get("still_public", ()):
-        print_message(
-            f"the bucket is {'' if one['certain'] else 'possibly '}still public through "
-            f"{escape_for_terminal(one['by'])}"
-        )
+    for one in exposures:
+        print_message(f"it is possibly still public through {escape_for_terminal(one['by'])}")
     if not was_public:
         raise SystemExit(CommandExit.NOT_FOUND)
 

@@ -2,7 +2,6 @@
 `origin` returns the base URL for a link."""
 
 from collections.abc import Callable
-from contextlib import suppress
 from shlex import quote as shell_quote
 from typing import Any
 from urllib.parse import quote
@@ -45,12 +44,18 @@ def print_links_and_public_folders(client: Client, where: Name, origin: Callable
     """Print the stored links below a prefix, and the public folders if the caller may read the bucket's policy."""
     found = decode(client.call("GET", _share_links_api_path(where.bucket)), dict[str, Any])["links"]
     links, access = [_link_with_url(one, origin) for one in found if one["key"].startswith(where.key)], {}
-    with suppress(Refused):
+    try:
         access = decode(client.call("GET", f"{bucket_path(where.bucket)}/access"), dict[str, Any])
+    except Refused as error:
+        print_message(f"it is not known which folders are public: {escape_for_terminal(error.message)}")
     whole_bucket = [{"folder": "", "listing": True}] if access.get("access") == "public-read" else []
     folders = whole_bucket + access.get("public_folders", [])
+    named = {
+        f"the public {what} {where.bucket}/{one['folder']}" for one in folders for what in ("folder", "listing of")
+    }
+    others = [one for one in access.get("still_public", ()) if one["by"] not in named]
     if as_json:
-        print_json({"links": links, "public_folders": folders})
+        print_json({"links": links, "public_folders": folders, "still_public": others})
         return
     rows = [
         (
@@ -73,6 +78,8 @@ def print_links_and_public_folders(client: Client, where: Name, origin: Callable
             f"public{', with its listing' if one['listing'] else ''}: "
             f"{where.bucket}/{escape_for_terminal(one['folder'])}"
         )
+    for one in others:
+        click.echo(f"{'' if one['certain'] else 'possibly '}public through {escape_for_terminal(one['by'])}")
 
 
 def revoke_share_link(client: Client, bucket: str, link_id: str, *, as_json: bool) -> None:

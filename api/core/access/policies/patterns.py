@@ -190,20 +190,20 @@ class PatternSet:
             _matches_with_variables(pattern, text, context) for pattern in self._variable
         )
 
-    def may_match_prefix(self, start: str, context: Context) -> bool:
+    def may_match_prefix(self, start: str, context: Context | None) -> bool:
         """Return whether some pattern may match a text that begins with `start`. A False result is certain; a True
-        result is not."""
+        result is not. Without a `context`, a variable may have any value."""
         return any(_pattern_may_match_prefix(pattern, start, context) for pattern in self._patterns)
 
 
-def _pattern_may_match_prefix(pattern: tuple[Token, ...], start: str, context: Context) -> bool:
+def _pattern_may_match_prefix(pattern: tuple[Token, ...], start: str, context: Context | None) -> bool:
     """Return whether a pattern may match a text that begins with `start`, judging only by the pattern's text before its
     first wildcard."""
     head = ""
     for token in pattern:
-        if isinstance(token, Wildcard):
+        if isinstance(token, Wildcard) or (context is None and isinstance(token, Variable)):
             return head.startswith(start) or start.startswith(head)
-        text = context.get(token.key, token.default) if isinstance(token, Variable) else token
+        text = (context or {}).get(token.key, token.default) if isinstance(token, Variable) else token
         if not isinstance(text, str):
             return False
         head += text
@@ -243,7 +243,7 @@ class ArnPatterns:
             for arn in self._patterns
         )
 
-    def may_match_prefix(self, start: str, context: Context) -> bool:
+    def may_match_prefix(self, start: str, context: Context | None) -> bool:
         """Return whether some pattern may match an ARN that begins with `start`, which must end inside the ARN's last
         component."""
         return any(arn[5].may_match_prefix(start.split(":", 5)[5], context) for arn in self._patterns)

@@ -46,10 +46,16 @@ def is_public(policy: Policy) -> bool:
 
 def is_public_statement(statement: Statement) -> bool:
     """Return whether a statement makes its policy public."""
+    return is_open_to_some_network(statement) and not any(map(_restricts_public_access, statement.conditions))
+
+
+def is_open_to_some_network(statement: Statement) -> bool:
+    """Return whether a statement is public, or would be public without its conditions on the client's address."""
     everybody = statement.except_principals or any(
         name == EVERYBODY or name.startswith("Federated:") for name in statement.principals
     )
-    return statement.allows and everybody and not any(map(_restricts_public_access, statement.conditions))
+    others = (condition for condition in statement.conditions if condition.key != "aws:sourceip")
+    return statement.allows and everybody and not any(map(_restricts_public_access, others))
 
 
 def _restricts_public_access(condition: Condition) -> bool:

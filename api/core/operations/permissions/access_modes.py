@@ -4,26 +4,39 @@ A mode is one statement of the bucket's policy, recognized by its exact content.
 preserved byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
 lists them. The two statements with which MinIO makes a bucket public count as the mode public-read.
 
-A **public folder** is also one recognized statement, with a second statement if everybody may list the folder.
+A **public folder** is written as one statement, with a second statement if everybody may list the folder. Clients
+such as `mc` respell and merge these statements. So the policy engine decides which folders are public, and closing a
+folder removes it from every statement that grants it to everybody.
 """
 
 import re
 from collections.abc import Iterator
 from shlex import quote
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 from msgspec.structs import replace
 
 from api.core.access.policies.acl import public_grants
+from api.core.access.policies.actions import ACTIONS, expand_action_pattern
 from api.core.access.policies.decision import Bucket as Rules
-from api.core.access.policies.public_access import is_public_statement
+from api.core.access.policies.decision import Caller, decide
+from api.core.access.policies.folders import find_statements_that_open_folder
+from api.core.access.policies.minio import as_list
+from api.core.access.policies.public_access import is_open_to_some_network, is_public_statement
+from api.core.access.policies.statements import Statement, resource_types
 
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
 
 type Openness = Literal["readable", "listed"]
 
 _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
+
+_FOLDER_ACTIONS = ({"s3:GetObject"}, {"s3:ListBucket"})
+"""The actions of the two statements of a public folder."""
+
+_ANY_NAME = "\0"
+"""An object name that a policy can match only with a wildcard."""
 
 _MINIO_READ = (["s3:GetBucketLocation", "s3:ListBucket"], ["s3:GetObject"])
 _MINIO_READ_WRITE = (
@@ -37,7 +50,8 @@ class Exposure(msgspec.Struct, frozen=True):
     """A policy statement or ACL that makes a bucket public regardless of its access mode, and how to remove that
     access.
 
-    `certain` is false if the exposure depends on the ACLs of objects, which the report does not read.
+    `certain` is false if the exposure depends on the ACLs of objects, which the report does not read, or on the network
+    of the client.
     """
 
     by: str
@@ -54,45 +68,84 @@ class PublicFolder(msgspec.Struct, frozen=True):
 
 class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """The access mode of a bucket. `other_statements` counts the statements of its policy that do not belong to the
-    mode."""
+    mode.
+
+    Only the response to closing a folder has the last two fields. `was_public` says whether that changed the policy,
+    and `folder_still_public` lists what may still let the public access or list keys in the folder.
+    """
 
     access: AccessMode
     other_statements: int
     still_public: tuple[Exposure, ...] = ()
     public_folders: tuple[PublicFolder, ...] = ()
+    was_public: bool | None = None
+    folder_still_public: tuple[Exposure, ...] = ()
 
 
 def build_access_report(rules: Rules, bucket: str) -> AccessReport:
     """Return the access mode of a bucket, and everything else that opens the bucket to everybody or to every user."""
     mode, others = split_policy_into_mode_and_rest(None if rules.policy is None else rules.policy.text, bucket)
-    exposures = (
-        () if rules.is_restricted_to_owner else (*_policy_exposures(rules, bucket), *_acl_exposures(rules, bucket))
-    )
-    opened = (
-        []
-        if rules.is_restricted_to_owner
-        else [found for raw in others if (found := _parse_folder_statement(raw, bucket))]
-    )
-    folders = (PublicFolder(folder, (folder, "listed") in opened) for folder, kind in opened if kind == "readable")
-    return AccessReport(mode, len(others), exposures, tuple(folders))
+    if rules.is_restricted_to_owner:
+        return AccessReport(mode, len(others))
+    named = dict.fromkeys(folder for raw in others for folder in _folders_of_statement(raw, bucket))
+    folders = tuple(filter(None, (_check_public_folder(rules, bucket, folder) for folder in named)))
+    return AccessReport(mode, len(others), (*_policy_exposures(rules, bucket), *_acl_exposures(rules, bucket)), folders)
+
+
+def find_folder_exposures(rules: Rules, bucket: str, folder: str) -> tuple[Exposure, ...]:
+    """Return everything that may let the public access or list some key in a folder."""
+    if rules.is_restricted_to_owner:
+        return ()
+    opening, written = find_statements_that_open_folder(rules, bucket, folder), _written_statements(rules)
+    reading = _find_minio_statements(written, bucket, _MINIO_READ)
+    found: list[Exposure] = []
+    for statement in opening:
+        raw = written[statement.number - 1]
+        mode = "public-read" if raw in reading else _parse_mode_statement(raw, bucket)
+        if mode is not None:
+            found.append(Exposure(f"the access mode {mode}", f"`trilith bucket set {bucket} --access private`"))
+        else:
+            found += _statement_exposures(statement, raw, bucket, folder)
+    return (*dict.fromkeys(found), *_acl_exposures(rules, bucket))
+
+
+def _check_public_folder(rules: Rules, bucket: str, folder: str) -> PublicFolder | None:
+    """Return the folder if the policy engine lets an anonymous caller read objects in it."""
+    arn = f"arn:aws:s3:::{bucket}"
+    if not decide(Caller(), "s3:GetObject", f"{arn}/{folder}{_ANY_NAME}", {}, rules).allowed:
+        return None
+    return PublicFolder(folder, decide(Caller(), "s3:ListBucket", arn, {"s3:prefix": folder}, rules).allowed)
 
 
 def _policy_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
-    if rules.policy is None:
-        return
-    remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
-    written = _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
+    written = _written_statements(rules)
     # MinIO's two read-write statements grant more than the access mode public-read, so they are still reported as
     # public access beyond the mode (an `Exposure`).
     reading = _find_minio_statements(written, bucket, _MINIO_READ)
-    for statement, raw in zip(rules.policy.statements, written, strict=True):
-        if (found := _parse_folder_statement(raw, bucket)) is not None:
-            name = f"{bucket}/{found[0]}"
-            what = "public folder" if found[1] == "readable" else "public listing of"
-            yield Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`")
-        elif is_public_statement(statement) and _parse_mode_statement(raw, bucket) is None and raw not in reading:
-            sid = f" ({statement.sid})" if statement.sid else ""
-            yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
+    for statement, raw in zip(() if rules.policy is None else rules.policy.statements, written, strict=True):
+        if is_open_to_some_network(statement) and _parse_mode_statement(raw, bucket) is None and raw not in reading:
+            yield from _statement_exposures(statement, raw, bucket, "")
+
+
+def _statement_exposures(statement: Statement, raw: msgspec.Raw, bucket: str, near: str) -> list[Exposure]:
+    """Describe an open statement. If it has no Sid and only lets everybody read or list folders, name those folders
+    that contain the folder `near` or are in it."""
+    folders, rest = _folders_of_statement(raw, bucket), raw
+    for folder in folders:
+        rest = _statement_without_folder(rest, bucket, folder) or msgspec.Raw(b"{}")
+    folders = [one for one in folders if one.startswith(near) or near.startswith(one)]
+    if folders and rest == msgspec.Raw(b"{}") and statement.actions in _FOLDER_ACTIONS and not statement.sid:
+        what = "public folder" if "s3:GetObject" in statement.actions else "public listing of"
+        names = (f"{bucket}/{folder}" for folder in folders)
+        return [Exposure(f"the {what} {name}", f"`trilith share {quote(name)} --private`") for name in names]
+    sid, is_public = f" ({statement.sid})" if statement.sid else "", is_public_statement(statement)
+    by = f"statement {statement.number}{sid} of its policy" + ", for some networks" * (not is_public)
+    remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
+    return [Exposure(by, remedy, is_public)]
+
+
+def _written_statements(rules: Rules) -> list[msgspec.Raw]:
+    return [] if rules.policy is None else _raw_statements(msgspec.json.decode(rules.policy.text, type=_RawPolicy))
 
 
 def _acl_exposures(rules: Rules, bucket: str) -> Iterator[Exposure]:
@@ -167,16 +220,24 @@ def policy_with_public_folder(policy: str | None, bucket: str, folder: str, open
     """Return the policy with the public access to a folder replaced, or removed if `openness` is None. Returns None if
     no statement is left."""
     written = [] if policy is None else _raw_statements(msgspec.json.decode(policy, type=_RawPolicy))
+    others = split_policy_into_mode_and_rest(policy, bucket)[1]
+
+    def is_replaced(raw: msgspec.Raw) -> bool:
+        actions = {*as_list(msgspec.json.decode(raw).get("Action"))}
+        return raw in others and (openness is None or actions in _FOLDER_ACTIONS)
+
     kept = [
-        raw for raw in written if _parse_folder_statement(raw, bucket) not in ((folder, "readable"), (folder, "listed"))
+        *filter(None, (_statement_without_folder(raw, bucket, folder) if is_replaced(raw) else raw for raw in written))
     ]
+    if openness is None and kept == written:
+        return policy
     kinds: tuple[Openness, ...] = () if openness is None else tuple(dict.fromkeys(("readable", openness)))
     added = [msgspec.Raw(msgspec.json.encode(_public_folder_statement(bucket, folder, kind))) for kind in kinds]
     return _replace_statements(policy, kept + added)
 
 
 def _public_folder_statement(bucket: str, folder: str, kind: Openness) -> dict[str, object]:
-    pattern = re.sub(r"[*?$]", r"${\g<0>}", folder) + "*"
+    pattern = _folder_pattern(folder)
     everybody = {"Effect": "Allow", "Principal": "*"}
     if kind == "readable":
         return {**everybody, "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{bucket}/{pattern}"}
@@ -184,21 +245,66 @@ def _public_folder_statement(bucket: str, folder: str, kind: Openness) -> dict[s
     return {**everybody, "Action": "s3:ListBucket", "Resource": f"arn:aws:s3:::{bucket}", **below}
 
 
-def _parse_folder_statement(statement: msgspec.Raw, bucket: str) -> tuple[str, Openness] | None:
-    """Return the folder that a statement makes public, and in which way. Returns None if `_public_folder_statement` did
-    not generate the statement."""
-    kind: Openness = "listed"
-    match found := msgspec.json.decode(statement):
-        case {"Condition": {"StringLike": {"s3:prefix": str(pattern)}}}:
-            pass
-        case {"Action": "s3:GetObject", "Resource": str(resource)}:
-            pattern, kind = resource.partition("/")[2], "readable"
+def _folder_pattern(folder: str) -> str:
+    return re.sub(r"[*?$]", r"${\g<0>}", folder) + "*"
+
+
+def _folder_entries(statement: dict[str, Any], bucket: str) -> tuple[dict[str, Any], str, dict[str, str]]:
+    """Find the list in which a statement grants folders to everybody: its resources, or the prefixes of its only
+    condition. Return the JSON object that has this list, the list's key, and the folder that each entry stands for."""
+    arn, condition = f"arn:aws:s3:::{bucket}", statement.get("Condition", {})
+    principal = statement.get("Principal")
+    if statement.get("Effect") != "Allow" or "*" not in as_list(
+        principal.get("AWS") if isinstance(principal, dict) else principal
+    ):
+        return statement, "", {}
+    match [*condition.items()]:
+        case []:
+            holder, key = statement, "Resource"
+            patterns = {
+                one: one.removeprefix(f"{arn}/") for one in as_list(holder.get(key)) if one.startswith(f"{arn}/")
+            }
+            if as_list(statement.get("Action")) == ["s3:ListBucket"]:
+                patterns = {arn: "*"} if arn in as_list(holder.get(key)) else {}
+        case [("StringLike" | "StringEquals", {"s3:prefix": prefixes} as holder)] if len(holder) == 1:
+            key, patterns = (
+                "s3:prefix",
+                {one: one.removesuffix("*") + "*" for one in as_list(prefixes) if isinstance(one, str)},
+            )
         case _:
-            pattern = "*"
-    folder = re.sub(r"\$\{([*?$])\}", r"\1", pattern[:-1])
+            return statement, "", {}
+    folders = {entry: re.sub(r"\$\{([*?$])\}", r"\1", pattern[:-1]) for entry, pattern in patterns.items()}
     return (
-        (folder, kind) if folder[-1:] in ("", "/") and found == _public_folder_statement(bucket, folder, kind) else None
+        holder,
+        key,
+        {
+            entry: folder
+            for entry, folder in folders.items()
+            if folder[-1:] in ("", "/") and _folder_pattern(folder) == patterns[entry]
+        },
     )
+
+
+def _folders_of_statement(statement: msgspec.Raw, bucket: str) -> list[str]:
+    """Return the folders on which a statement grants some action to everybody."""
+    return [*dict.fromkeys(_folder_entries(msgspec.json.decode(statement), bucket)[2].values())]
+
+
+def _statement_without_folder(raw: msgspec.Raw, bucket: str, folder: str) -> msgspec.Raw | None:
+    """Return a statement without its grant of a folder to everybody, or None if it grants nothing else."""
+    holder, key, folders = _folder_entries(statement := msgspec.json.decode(raw), bucket)
+    if folder not in folders.values():
+        return raw
+    holder[key] = [one for one in as_list(holder[key]) if folders.get(one) != folder]
+    # A policy is invalid if a statement has an action that applies to none of its resources.
+    if key == "Resource" and "Action" in statement:
+        statement["Action"] = [one for one in as_list(statement["Action"]) if _fits_resources(one, holder[key])]
+    return msgspec.Raw(msgspec.json.encode(statement)) if holder[key] and statement.get("Action") != [] else None
+
+
+def _fits_resources(action: str, resources: list[str]) -> bool:
+    types = frozenset[str]().union(*map(resource_types, resources))
+    return any(ACTIONS[one] in types for one in expand_action_pattern(action))
 
 
 def _replace_statements(policy: str | None, statements: list[msgspec.Raw]) -> str | None:

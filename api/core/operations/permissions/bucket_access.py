@@ -9,6 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 
+import msgspec
+
 from api.core.access.authorizer import Authorizer
 from api.core.access.call import Call
 from api.core.access.identities import (
@@ -34,6 +36,7 @@ from api.core.operations.permissions.access_modes import (
     AccessReport,
     Openness,
     build_access_report,
+    find_folder_exposures,
     policy_with_access_mode,
     policy_with_public_folder,
 )
@@ -143,18 +146,23 @@ class BucketAccess:
     async def set_access_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
         the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
-        return await self._edit_policy(
-            bucket, partial(policy_with_access_mode, bucket=bucket, mode=mode), call, opens=mode != "private"
-        )
+        edit = partial(policy_with_access_mode, bucket=bucket, mode=mode)
+        return build_access_report((await self._edit_policy(bucket, edit, call, opens=mode != "private"))[0], bucket)
 
     async def set_folder_access(self, bucket: str, folder: str, openness: Openness | None, call: Call) -> AccessReport:
         """Make a folder public, or private again if `openness` is None. Raises the same errors as `set_access_mode`."""
         edit = partial(policy_with_public_folder, bucket=bucket, folder=folder, openness=openness)
-        return await self._edit_policy(bucket, edit, call, opens=openness is not None)
+        rules, has_changed = await self._edit_policy(bucket, edit, call, opens=openness is not None)
+        report = build_access_report(rules, bucket)
+        if openness is not None:
+            return report
+        exposures = find_folder_exposures(rules, bucket, folder)
+        return msgspec.structs.replace(report, was_public=has_changed, folder_still_public=exposures)
 
     async def _edit_policy(
         self, bucket: str, edit: Callable[[str | None], str | None], call: Call, *, opens: bool
-    ) -> AccessReport:
+    ) -> tuple[Rules, bool]:
+        """Edit a bucket's policy. Return the bucket's new rules, and whether the policy has changed."""
         # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
         before = (await self.rules(bucket, call)).policy
         document = edit(None if before is None else before.text)
@@ -173,9 +181,10 @@ class BucketAccess:
                     raise _public_access_error("restricts public buckets to its owner")
 
         rules = await self.authorizer.check_bucket_rules(bucket, call, accept)
-        if (stored := _encode_stored_policy(policy)) != _encode_stored_policy(before):
+        stored = _encode_stored_policy(policy)
+        if has_changed := stored != _encode_stored_policy(before):
             await self._store_setting(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
-        return build_access_report(replace(rules, policy=policy), bucket)
+        return replace(rules, policy=policy), has_changed
 
     # ---- ACL, ownership, public access block
 

@@ -96,12 +96,73 @@ async def test_long_links_and_public_folders_are_made_listed_and_ended() -> None
         assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 200, 200]
         listed = (await trilith("share", "default", "--list")).stdout
         assert [text for text in (folder["id"], long, "no expiry", "public: default/a/") if text not in listed] == []
-        assert "because default/a/ is" in (await trilith("share", "default/a/b/", "--private", code=1)).stderr
+        assert (
+            "through the public folder default/a/;"
+            in (await trilith("share", "default/a/b/", "--private", code=1)).stderr
+        )
         assert "nothing has changed" in (await trilith("share", "default/typo/", "--private", code=3)).stderr
         await trilith("share", "default/a/", "--private")
         await trilith("share", "default", "--revoke", long)
         await trilith("share", "default", "--revoke", long, code=3)
         assert [await status(url) for url in (folder["url"], long, f"{public}b/c")] == [200, 403, 403]
+
+
+def allow(action: str, *keys: str | None, **more: object) -> dict[str, object]:
+    """A statement for everybody, spelled as `mc` does. The key None stands for the bucket."""
+    resources = ["arn:aws:s3:::default" + ("" if key is None else f"/{key}") for key in keys]
+    actions = [f"s3:{one}" for one in action.split()]
+    return {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": actions, "Resource": resources, "Sid": "", **more}
+
+
+def prefixes(*values: str, **more: list[str]) -> dict[str, object]:
+    return {"StringEquals": {"s3:prefix": values, **{f"s3:{key}": one for key, one in more.items()}}}
+
+
+async def test_a_folder_is_private_only_if_nobody_can_use_it_however_the_policy_is_spelled() -> None:
+    own = allow("GetObject", "party/*")
+    cases = [
+        (
+            [
+                allow("GetObject", "logos/*", "party/*"),
+                allow("ListBucket", None, Condition=prefixes("logos/", "party/")),
+            ],
+            "",
+        ),
+        ([allow("GetObject PutObject GetBucketLocation", None, "party/*")], ""),
+        ([own, allow("ListBucket", None, Condition=prefixes("", delimiter=["/"]))], ""),
+        ([own, allow("Get*", "p*"), allow("*", "party/*", Effect="Deny")], ""),
+        ([own, allow("GetObject", "party/2026/*")], "the public folder default/party/2026/"),
+        ([own, allow("GetObject", "*.jpg")], "statement 1"),
+        ([own, allow("GetObject", "${aws:referer}/*")], "statement 1"),
+        ([own, allow("Get*", "party/*", Condition={"Bool": {"aws:SecureTransport": "true"}})], "statement 1"),
+        ([own, allow("ListBucket", None, Condition=prefixes("pa"))], "statement 1"),
+        ([own, allow("ListBucket", None)], "the public listing of default/"),
+    ]
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/party/a")
+        for statements, cause in cases:
+            policy = json.dumps({"Version": "2012-10-17", "Statement": statements}).encode()
+            assert (await cluster.call("PUT", "/buckets/default/policy", policy)).status == 204
+            is_readable = (await cluster.call("GET", "/default/party/a", key=None)).status == 200
+            assert (": default/party/\n" in (await trilith("share", "default", "--list")).stdout) == is_readable
+            said = (await trilith("share", "default/party/", "--private", code=1 if cause else 0)).stderr
+            assert (f"still public through {cause}" if cause else "is private again") in said
+            for path in () if cause else ("/default/party/a", "/default?list-type=2&prefix=party/"):
+                assert (await cluster.call("GET", path, key=None)).status == 403
+            if "logos/" in str(statements):
+                assert (
+                    "public, with its listing: default/logos/" in (await trilith("share", "default", "--list")).stdout
+                )
+
+
+async def test_a_policy_for_everybody_in_a_network_is_not_called_private() -> None:
+    local = allow("GetObject", "*", Condition={"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}})
+    async with commands() as (trilith, cluster):
+        await cluster.call("PUT", "/buckets/default/policy", json.dumps({"Statement": [local]}).encode())
+        await trilith("share", "default/party/", "--public")
+        said = (await trilith("share", "default/party/", "--private")).stderr
+        assert ("private" in said, "statement 1 of its policy, for some networks" in said) == (False, True)
+        assert "private, but possibly still public" in (await trilith("bucket", "show", "default")).stdout
 
 
 async def test_a_mistyped_key_and_the_word_undo_get_a_hint() -> None:

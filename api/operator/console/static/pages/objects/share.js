@@ -72,13 +72,16 @@ function Links({ bucket, name, isFolder, origin }) {
 function PublicFolder({ bucket, folder, origin, onChange }) {
   const report = useLoaded((signal) => callApi("GET", bucketPath(bucket, "/access"), undefined, { signal }), [bucket]);
   if (!report.data) return null;
-  const { access, public_folders: folders = [] } = report.data;
+  const { access, public_folders: folders = [], still_public: exposures = [] } = report.data;
+  const other = exposures.find(({ by }) => !by.startsWith("the public "));
   const own = folders.find((one) => one.folder === folder);
   const publicParent = access === "public-read" ? { folder: "" } : folders.find((one) => one !== own && folder.startsWith(one.folder));
   const path = bucketPath(bucket, `/public${queryString({ folder }) || "?folder="}`);
   async function change(event, method, body) {
     const input = event.target;
-    await callApi(method, path, body).catch((error) => {
+    await callApi(method, path, body).then(({ folder_still_public: [exposure] = [] }) => {
+      if (exposure) notifyError(new Error(`This folder ${exposure.certain ? "is still" : "may still be"} public, because of ${exposure.by}.`));
+    }, (error) => {
       input.checked = !input.checked;
       notifyError(error);
     });
@@ -93,6 +96,7 @@ function PublicFolder({ bucket, folder, origin, onChange }) {
         <${CopyField} label="Base URL of the objects" text=${`${origin}/${bucket}/${folder.split("/").map(encodeURIComponent).join("/")}`} />
       `}
       ${publicParent && html`<p class="muted">The objects are already public, because ${bucket}/${publicParent.folder} is public.</p>`}
+      ${!own && !publicParent && other && html`<p class="muted">The objects may be public anyway, because of ${other.by}.</p>`}
     </section>
   `;
 }
