@@ -13,7 +13,7 @@ Rules:
 import math
 import random
 import time
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice, product
 from pathlib import Path
@@ -53,6 +53,13 @@ SPOT_CHECK_BYTES_MIN = MIB
 SPOT_CHECKS_WAITING_MAX = 128
 """Maximum number of replicas that wait for a spot check. The most recently read replicas are kept."""
 
+SPOT_CHECKS_PER_REPLICA_MAX = 10
+"""Maximum number of spot checks of one replica within `REVERIFY_AFTER_S`. Without it, a monitor that polls a cached
+object would keep the drives of the other replicas awake."""
+
+SPOT_CHECKED_REPLICAS_MAX = 1024
+"""Maximum number of replicas whose spot checks are counted. Beyond that, the counts start over."""
+
 TRUNCATION_CHECK_S = 10.0
 """Total disk time spent searching for truncated files after startup. The scrub covers the files that this search does
 not reach."""
@@ -80,6 +87,8 @@ class Verifier:
         # Replicas that wait for a spot check, the most recently read last.
         self._spot_checks: OrderedDict[ChunkName, None] = OrderedDict()
         self._spot_check_queued = trio.Event()
+        self._spot_check_counts = Counter[ChunkName]()
+        self._counts_expire_at = -math.inf
         self._in_spot_check: set[ChunkName] = set()  # the replica being checked, unless it was deleted meanwhile
 
     async def run(self) -> None:
@@ -121,8 +130,11 @@ class Verifier:
 
     def queue_spot_checks(self, names: Iterable[ChunkName]) -> None:
         """Queue chunks that clients have read for a spot check, unless they are waiting for a routine verification."""
+        if trio.current_time() > self._counts_expire_at or len(self._spot_check_counts) > SPOT_CHECKED_REPLICAS_MAX:
+            self._spot_check_counts.clear()
+            self._counts_expire_at = trio.current_time() + REVERIFY_AFTER_S
         for name in names if self._after_read_max else ():
-            if name not in self._waiting:
+            if name not in self._waiting and self._spot_check_counts[name] < SPOT_CHECKS_PER_REPLICA_MAX:
                 self._spot_checks[name] = None
                 self._spot_checks.move_to_end(name)
                 self._spot_check_queued.set()
@@ -200,6 +212,7 @@ class Verifier:
             while self._spot_checks:
                 name, _ = self._spot_checks.popitem()
                 self._in_spot_check = {name}
+                self._spot_check_counts[name] += 1
                 try:
                     verdict, size, took_s = await self._threads.run_background(self._spot_check, name)
                 except Unavailable as error:

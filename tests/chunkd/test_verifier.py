@@ -17,7 +17,7 @@ from chunkd.budget import DiskBudget
 from chunkd.protocol.messages import VerifierStatus
 from chunkd.store.seen_revisions import ChunkName
 from chunkd.store.store import Store
-from chunkd.verifier import REVERIFY_AFTER_S, SPOT_CHECKS_WAITING_MAX, TURN_S, Verifier
+from chunkd.verifier import REVERIFY_AFTER_S, SPOT_CHECKS_PER_REPLICA_MAX, SPOT_CHECKS_WAITING_MAX, TURN_S, Verifier
 from cluster.errors import Unavailable
 from cluster.limits import MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put
@@ -146,6 +146,19 @@ async def test_reads_beyond_the_daily_limit_get_only_a_spot_check(
         verifier.queue_recently_read_chunks(names[4:])
         await trio.sleep(20)
         assert disk.from_disk == 3
+
+
+async def test_a_polled_object_lets_the_drive_sleep_for_most_of_each_day(
+    store: Store, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    names = chunks(store, 1)
+    async with running(store, tmp_path) as verifier:
+        for day in (1, 2):
+            for _ in range(3 * SPOT_CHECKS_PER_REPLICA_MAX):
+                verifier.queue_spot_checks(names)
+                await trio.sleep(60)
+            assert verifier.status().after_read == day * SPOT_CHECKS_PER_REPLICA_MAX
+            await trio.sleep(REVERIFY_AFTER_S)
 
 
 async def test_a_daily_limit_of_zero_also_disables_spot_checks(store: Store, tmp_path: Path) -> None:
