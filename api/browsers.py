@@ -69,6 +69,7 @@ class BrowserMiddleware:
         ):
             return response
         hint = f"{request.path.decode()} is served on the operator port, {self._ports['operator']}"
+        hint += ", which by default accepts connections only from its own host"
         if code == "NoSuchPath":
             dialect, error = self._router.rest, Refused(code, f"this is the object port; {hint}")
         else:

@@ -215,7 +215,7 @@ class ChunkServer:
 
     async def _handle_corruption_report(self, request: Request) -> bytes:
         body = decode_request(request, messages.ChunkRequest)
-        name = chunk_name(request, body.chunk_id)
+        name, errors = chunk_name(request, body.chunk_id), self._store.health.errors
         if body.background:
             verdict = await self._threads.run_background(
                 self._store.verify_and_quarantine, name, until=partial_deadline(request.deadline, WAIT_SHARE)
@@ -224,6 +224,8 @@ class ChunkServer:
             verdict = await self._threads.write(self._store.verify_and_quarantine, name)
         if verdict == "missing":
             self._store.record_missing_chunk(name)
+        if verdict == "bad" and self._store.health.errors > errors:  # the replica was not in the quarantine before
+            _log.warning("corruption_found", chunk=name[1].hex(), space=name[0])
         if verdict != "good":
             _log.warning(
                 "replica_reported", chunk=name[1].hex(), space=name[0], verdict=verdict, peer=request.peer.name

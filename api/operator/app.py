@@ -12,6 +12,7 @@ from werkzeug.exceptions import MethodNotAllowed, NotFound
 from api.core.access.administrators import AdminAuthorizer
 from api.core.access.bearer import Authenticator
 from api.operator.request import OperatorRequest, request
+from api.protocols.rest.digests import with_verified_body
 from api.protocols.rest.errors import error_response, no_route_error
 from api.protocols.rest.schema import ErrorBody
 from api.runtime.http.messages import Request, Response
@@ -90,6 +91,7 @@ def operator_app(
         if action != ANY_KEY or request.principal.kind == "anonymous":
             await administrators.require(action, request.call(), request.context())
             request.administers = True
+        request.message = with_verified_body(request.message)
         if (subject := _first_path_segment(message)) in route_prefixes:
             message.notes.operation, message.notes.user = f"operator:{subject.decode()}", request.principal.display_name
 
@@ -100,7 +102,10 @@ def operator_app(
         message = request.message
         if not isinstance(error, TrilithError):
             prefixes = route_prefixes.get(_first_path_segment(message), [b"/" + subject for subject in route_prefixes])
-            error = no_route_error(message, getattr(error, "valid_methods", ()), prefixes)
+            advice = f"paths begin with {b' or '.join(prefixes).decode()}"
+            if _first_path_segment(message) in (b"objects", b"buckets"):
+                advice = "this is the operator port, and buckets and objects are served on the object port"
+            error = no_route_error(message, getattr(error, "valid_methods", ()), advice)
         return to_quart_response(error_response(error, message.request_id))
 
     return app

@@ -22,8 +22,8 @@ _ID_CHARS = 12
 
 
 def show_chunks(client: Client, name: Name, *, as_json: bool) -> None:
-    """Print the chunks of an object. Exits with INCOMPLETE if a replica is corrupt or missing, and otherwise with
-    UNAVAILABLE if a replica could not be verified."""
+    """Print the chunks of an object. Exits with CORRUPT if a chunk has too few intact replicas to be read, with
+    INCOMPLETE if a replica is corrupt or missing, and with UNAVAILABLE if a replica could not be verified."""
     chunks: list[ChunkEntry] = []
     query = {"key": name.key, **version_query(name)}
     with progress_meter(quiet=as_json) as progress:
@@ -47,10 +47,19 @@ def show_chunks(client: Client, name: Name, *, as_json: bool) -> None:
         click.echo(f"{_describe_storage(page, chunks)}: {counts}")
         for disk, reason in dict.fromkeys((one.disk, one.reason) for one in replicas if one.reason):
             print_message(escape_for_terminal(f"not verified on {disk}: {reason}"))
+    if lost := sum(map(_is_lost, chunks)):
+        print_message(f"no intact copy is left of {plural(lost, 'chunk')}; `trilith status` says what to do")
+        sys.exit(CommandExit.CORRUPT)
     if states["corrupt"] or states["missing"]:
         sys.exit(CommandExit.INCOMPLETE)
     if states["unverified"]:
         sys.exit(CommandExit.UNAVAILABLE)
+
+
+def _is_lost(chunk: ChunkEntry) -> bool:
+    """Return whether all replicas of a chunk are corrupt or missing, or more fragments than its coding allows."""
+    usable = {one.fragment for one in chunk.replicas if one.state in ("intact", "unverified")}
+    return len(usable) < int((chunk.coded or "1").partition("+")[0])
 
 
 def _table_rows(chunks: list[ChunkEntry]) -> Iterator[list[str]]:

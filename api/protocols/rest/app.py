@@ -92,7 +92,10 @@ def rest_app() -> AdaptedQuart:
     @app.errorhandler(TrilithError)
     async def respond_with_error(error: Exception) -> AdaptedResponse:
         if not isinstance(error, TrilithError):
-            error = no_route_error(request.message, getattr(error, "valid_methods", ()), (b"/objects", b"/buckets"))
+            advice = "paths begin with /objects or /buckets"
+            if request.path.startswith("/buckets/"):
+                advice = "an object is at /buckets/BUCKET/objects/KEY, and /openapi.json lists all paths"
+            error = no_route_error(request.message, getattr(error, "valid_methods", ()), advice)
         elif isinstance(error, Refused):
             error = await hide_missing_object(request, error)
         return to_quart_response(error_response(error, request.message.request_id))

@@ -1,15 +1,18 @@
-"""Parses the digests that a REST request states for its body. Does no I/O.
+"""Parses the digests that a REST request states for its body.
 
-The headers are Content-MD5 (RFC 1864), Digest (RFC 3230), Repr-Digest and Content-Digest (RFC 9530), and S3's
-`x-amz-checksum-*` and `x-amz-content-sha256`. Of a header that lists several digests, one is verified.
+The headers are Content-MD5 (RFC 1864), Digest (RFC 3230), Repr-Digest and Content-Digest (RFC 9530), X-Crc64nvme, and
+S3's `x-amz-checksum-*` and `x-amz-content-sha256`.
+Of a header that lists several digests, one is verified.
 """
 
 import base64
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import suppress
+from copy import replace
 
-from api.runtime.http.digests import DIGESTS, ExpectedDigests
+from api.runtime.http.digests import DIGESTS, Digester, ExpectedDigests
+from api.runtime.http.messages import Request
 from cluster.errors import Refused
 from metaraft.protocol.model import ChecksumAlgorithm
 
@@ -26,6 +29,23 @@ _ALGORITHM_BY_HEADER: dict[str, ChecksumAlgorithm] = {
     "content-md5": "MD5",
     **{f"x-amz-checksum-{algorithm.lower()}": algorithm for algorithm in DIGESTS},
 }
+
+_ALGORITHM_BY_HEX_HEADER: dict[str, ChecksumAlgorithm] = {"x-amz-content-sha256": "SHA256", "x-crc64nvme": "CRC64NVME"}
+
+
+def with_verified_body(request: Request) -> Request:
+    """Return the request with a body that raises Refused (BadDigest) at its end, unless it matches the digests in the
+    headers. Use it only for small bodies, because it hashes on the event loop."""
+    expected = expected_digests(request.headers)
+
+    async def verified_pieces() -> AsyncIterator[bytes]:
+        digester = Digester(expected.values)
+        async for piece in request.body:
+            digester.update(piece)
+            yield piece
+        digester.digests().check(expected)
+
+    return replace(request, body=verified_pieces()) if expected.values else request
 
 
 def expected_digests(headers: Mapping[str, str]) -> ExpectedDigests:
@@ -47,10 +67,10 @@ def _stated_digests(headers: Mapping[str, str]) -> Iterator[tuple[str, ChecksumA
             yield _decode_digest(name, _ALGORITHM_BY_HEADER[name], value)
         elif name in ("digest", "repr-digest", "content-digest"):
             yield _parse_digest_list(name, value)
-        elif name == "x-amz-content-sha256" and value != "UNSIGNED-PAYLOAD":
-            if not re.fullmatch("[0-9a-fA-F]{64}", value):
-                raise _invalid_digest(f"{name} {value[:80]!r} is not a SHA-256 in hexadecimal")
-            yield name, "SHA256", bytes.fromhex(value)
+        elif (algorithm := _ALGORITHM_BY_HEX_HEADER.get(name)) and value != "UNSIGNED-PAYLOAD":
+            if not re.fullmatch("[0-9a-fA-F]{2}" * DIGESTS[algorithm].size, value):
+                raise _invalid_digest(f"{name} {value[:80]!r} is not a {algorithm} in hexadecimal")
+            yield name, algorithm, bytes.fromhex(value)
         elif name.startswith("x-amz-checksum-") and name != "x-amz-checksum-algorithm":
             raise _invalid_digest(f"{name[:80]} is not a supported checksum; the algorithms are {', '.join(DIGESTS)}")
 

@@ -135,11 +135,11 @@ def error_response(error: TrilithError, request_id: str) -> Response:
     return Response(status, tuple(headers), body, length=len(body), error_code=code)
 
 
-def no_route_error(request: Request, methods: Iterable[str], prefixes: Iterable[bytes]) -> Refused:
-    """Return the error for an unknown path, or for a method that is not among the path's `methods`."""
+def no_route_error(request: Request, methods: Iterable[str], advice: str) -> Refused:
+    """Return the error for an unknown path, or for a method that is not among the path's `methods`. `advice`
+    says which paths exist."""
     shown, allowed = request.path[:200].decode("latin-1"), ", ".join(sorted(methods))
     if allowed:
         message = f"the method {request.method} is not allowed on {shown!r}; allowed: {allowed}"
         return Refused("MethodNotAllowed", message, detail={"allow": allowed})
-    paths = " or ".join(prefix.decode() for prefix in prefixes)
-    return Refused("NoSuchPath", f"there is nothing at {shown!r}; paths begin with {paths}")
+    return Refused("NoSuchPath", f"there is nothing at {shown!r}; {advice}")

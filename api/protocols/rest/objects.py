@@ -29,7 +29,7 @@ from api.protocols.rest.headers import (
     requested_version,
 )
 from api.protocols.rest.request import IN_DEFAULT_BUCKET, operations, request, services
-from api.protocols.rest.unsupported_headers import refuse_headers, refuse_headers_that_contradict_copy
+from api.protocols.rest.unsupported_headers import refuse_headers_that_contradict_copy, refuse_metadata_of_copy
 from api.runtime.http.conditions import (
     CONDITION_HEADERS,
     deciding_condition_header,
@@ -91,7 +91,7 @@ async def _copy_object() -> Response:
     headers = request.message.headers
     require_no_body(request.message, f"a request with {COPY_SOURCE}")
     if METADATA_DIRECTIVE not in headers:
-        refuse_headers(headers, (f"{METADATA_PREFIX}*",), "applies to a copy only with X-Metadata-Directive: REPLACE")
+        refuse_metadata_of_copy(headers)
     source = parse_copy_source(headers)
     names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
     written = await operations.objects.copy(

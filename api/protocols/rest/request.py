@@ -18,8 +18,7 @@ from api.core.operations.permissions.bucket_access import BucketAccess
 from api.core.operations.permissions.links import Links
 from api.protocols.rest.bodies import parse_json_body, read_small_body
 from api.protocols.rest.cursors import Cursors
-from api.protocols.rest.digests import expected_digests
-from api.runtime.http.digests import Digester
+from api.protocols.rest.digests import with_verified_body
 from api.runtime.http.messages import Request
 from api.runtime.http.quart_adapter import AdaptedRequest
 from cluster.config import Config
@@ -75,14 +74,10 @@ class RestRequest(AdaptedRequest):
 
         `limit` is the name of `bytes_max` in errors. Raises Refused (EntityTooLarge, InvalidDigest, BadDigest).
         """
-        expected = expected_digests(self.message.headers)
+        self.message = with_verified_body(self.message)
         body = await read_small_body(self.message, bytes_max, limit=limit)
         # The deadline of the message was extended if reading the body had to wait for memory.
         self.call.deadline = max(self.call.deadline, self.message.deadline)
-        if expected.values:
-            digester = Digester(expected.values)
-            digester.update(body)
-            digester.digests().check(expected)
         return body
 
     async def maybe_read_json[T](self, shape: type[T], what: str) -> T | None:

@@ -9,18 +9,20 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from functools import lru_cache
 
+from api.protocols.rest.headers import METADATA_PREFIX, STORED_HEADERS
 from api.runtime.openapi.parameters import DIGEST_HEADERS
 from cluster.errors import Refused
 
 _SIGNIFICANT_IN_READ = re.compile(
     "x-amz-(?!meta-|checksum-mode$).*|x-(?:copy|minio)-.*|x-(?:http-)?method.*|x-metadata-directive"
-    "|x-trilith-(?:replica|original)|if-match|if-unmodified-since"
+    "|x-trilith-(?:replica|original)|x-version-id|if-match|if-unmodified-since"
 )
 """Matches the headers that could change the result of a GET or HEAD. `Range` and the conditions of a cache only save
 transfer, so a server may ignore them (RFC 9110 13.1, 14.2)."""
 
 _SIGNIFICANT_IN_WRITE = re.compile(
     f"{_SIGNIFICANT_IN_READ.pattern}|x-amz-meta-.*|if-.*|(?:content-)?range|content-(?:encoding|md5)|(?:repr-|content-)?digest"
+    "|x-crc64nvme"
 )
 
 _ALWAYS_ACCEPTED = (
@@ -29,10 +31,17 @@ _ALWAYS_ACCEPTED = (
     *("x-amz-server-side-encryption*", "x-amz-storage-class"),
 )
 
+_VALUES_OF_LIBRARIES = frozenset(
+    {"", "application/json", "application/octet-stream", "application/x-www-form-urlencoded", "text/plain"}
+    | {"identity", "no-cache", "no-store", "max-age=0"}
+)
+"""The values of Content-Type, Content-Encoding and Cache-Control that HTTP libraries and browsers add to requests."""
+
 _ALTERNATIVES = {
     "x-amz-*object-lock-*": "in the REST API, use the routes /lock, /retention and /hold",
     "x-amz-bypass-governance-retention": "in the REST API, use the query parameter bypass",
-    "x-amz-copy-source": "in the REST API, use X-Copy-Source",
+    "x-amz-copy-source*": "in the REST API, the headers of a copy begin with X-Copy-Source",
+    "x-amz-version-id": "in the REST API, use the query parameter version",
     "x-amz-metadata-directive": "in the REST API, use X-Metadata-Directive",
     "x-amz-acl": "in the REST API, use the routes /access and /public",
     "x-amz-tagging": "in the REST API, set tags with a transaction",
@@ -43,6 +52,8 @@ _ALTERNATIVES = {
 def refuse_unsupported_headers(method: str, headers: Mapping[str, str], honoured: tuple[str, ...]) -> None:
     """Check that a request has no significant header except those that match the patterns in `honoured`. Raises Refused
     (InvalidHeader, InvalidArgument) otherwise."""
+    if "aws-chunked" in headers.get("content-encoding", ""):
+        raise Refused("InvalidHeader", "header 'content-encoding' is aws-chunked, which works only in the S3 API")
     for name in _unsupported_headers(method, honoured, *headers):
         if (name, headers[name].lower()) == ("content-encoding", "identity"):
             continue
@@ -52,6 +63,7 @@ def refuse_unsupported_headers(method: str, headers: Mapping[str, str], honoured
             )
         hints = [hint for pattern, hint in _ALTERNATIVES.items() if fnmatchcase(name, pattern)]
         problem = f"works only in the S3 API; {hints[0]}" if hints else "is not supported in this request"
+        problem += "; use the query parameter version" if name == "x-version-id" else ""
         raise Refused(
             "InvalidArgument" if name == "x-copy-source" else "InvalidHeader", f"header {name[:80]!r} {problem}"
         )
@@ -71,6 +83,14 @@ def refuse_headers_that_contradict_copy(headers: Mapping[str, str]) -> None:
         refuse_headers(headers, DIGEST_HEADERS, "verifies a request body, but a copy has none")
     else:
         refuse_headers(headers, ("x-copy-*", "x-amz-copy-*"), "needs the header X-Copy-Source")
+
+
+def refuse_metadata_of_copy(headers: Mapping[str, str]) -> None:
+    """Check that a copy without X-Metadata-Directive specifies no metadata, because it keeps that of its source."""
+    given = {name: value for name, value in headers.items() if value.partition(";")[0] not in _VALUES_OF_LIBRARIES}
+    reason = "applies to a copy only with X-Metadata-Directive: REPLACE"
+    refuse_headers(headers, (f"{METADATA_PREFIX}*",), reason)
+    refuse_headers(given, ("content-type", *STORED_HEADERS), reason)
 
 
 @lru_cache(maxsize=32)  # cached because a client sends the same header names with every request

@@ -162,7 +162,7 @@ async def complete_upload(upload: str) -> Response:
     condition = parse_conditions(request.message.headers)
     upload_id = parse_upload_id(upload)
     reason = "would not verify the object; send checksums with its parts"
-    refuse_headers(request.message.headers, ("x-amz-checksum-*",), reason)
+    refuse_headers(request.message.headers, ("x-amz-checksum-*", "x-crc64nvme"), reason)
     document = await request.read_body(services.config.limits.completion_bytes_max, "completion_bytes_max")
     body = parse_json_body(document, Completion, "a list of parts, each with number and etag")
     written = await operations.uploads.complete(

@@ -16,4 +16,4 @@ UNREADABLE = "trilith-unreadable"
 
 def requests_content_check(headers: Mapping[str, str]) -> bool:
     """Return whether a request asks the server to check that the object's data is readable."""
-    return headers.get(_CHECK) == "true"
+    return headers.get(_CHECK, "false").lower() not in ("false", "0", "no")

@@ -80,6 +80,7 @@ PARAMETERS: dict[str, tuple[str, str]] = {
     "Range": ("string", "One range of bytes, such as `bytes=0-1023`."),
     "Repr-Digest": ("string", "The SHA-256 of the body as in RFC 9530. On a mismatch nothing is stored."),
     "X-Copy-Source": ("string", "The object to copy, as `BUCKET/KEY`. Send this header instead of a body."),
+    "X-Copy-Source-If-Match": ("string", "Copy only if the ETag of the source equals this value."),
     "X-Copy-Source-Range": ("string", "The range of the source to copy, such as `bytes=0-1023`."),
     "X-Copy-Source-Version": ("string", "The version of the source to copy."),
     "X-Metadata-Directive": (
@@ -105,12 +106,19 @@ NEW_OBJECT_HEADERS = (
 )
 """The headers of a request that creates an object or starts a multipart upload."""
 
-DIGEST_HEADERS = ("Content-MD5", "Repr-Digest", "*digest", "x-amz-checksum-*", "x-amz-sdk-checksum-algorithm*")
+DIGEST_HEADERS = (
+    "Content-MD5",
+    "Repr-Digest",
+    "*digest",
+    "x-crc64nvme*",
+    "x-amz-checksum-*",
+    "x-amz-sdk-checksum-algorithm*",
+)
 """The headers with a digest of the request body."""
 
 CONTENT_HEADERS = (
     *(*DIGEST_HEADERS, "X-Copy-Source", "X-Copy-Source-Version"),
-    *("x-copy-source-if-*", "x-amz-copy-source-server-side-encryption-customer-*"),
+    *("X-Copy-Source-If-Match", "x-copy-source-if-*", "x-amz-copy-source-server-side-encryption-customer-*"),
 )
 """The headers of a request that uploads or copies content."""
 

@@ -33,6 +33,18 @@ async def test_the_table_names_the_byte_to_damage_and_the_exit_code_follows_the_
         assert done.stdout.endswith("3 replicas: 1 corrupt, 1 intact, 1 unverified\n")
 
 
+async def test_a_chunk_without_an_intact_replica_is_reported_as_lost():
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/a", random_bytes(300 * KIB))
+        await cluster.wait_for_copies("a", 3)
+        for *_, offset, file in map(
+            str.split, (await trilith("stat", "--chunks", "default/a")).stdout.splitlines()[1:4]
+        ):
+            overwrite(Path(file), int(offset), b"damage")
+        done = await trilith("stat", "--chunks", "default/a", code=7)
+        assert done.stderr.startswith("no intact copy is left of 1 chunk")
+
+
 async def test_each_version_shows_how_it_is_stored(tmp_path, monkeypatch):
     monkeypatch.setattr(inspection, "PAGE_BYTES_MAX", 1)
     file, key = tmp_path / "file.txt", tmp_path / "key"

@@ -24,6 +24,7 @@ def digest_headers(body: bytes) -> list[dict[str, str]]:
         *({f"x-amz-checksum-{name.lower()}": encoded(value)} for name, value in digester.digests().values.items()),
         {"x-amz-checksum-crc32": encoded(zlib.crc32(body).to_bytes(4)), "x-amz-sdk-checksum-algorithm": "CRC32"},
         {"x-amz-content-sha256": hashlib.sha256(body).hexdigest()},
+        {"x-crc64nvme": digester.digests().values["CRC64NVME"].hex()},
         {"content-md5": encoded(hashlib.md5(body).digest())},
         {"digest": f"unixsum=1, MD5={encoded(hashlib.md5(body).digest())}"},
         {"content-digest": f"sha-512=:{encoded(hashlib.sha512(body).digest())}:"},
@@ -60,6 +61,10 @@ async def test_every_digest_is_verified_for_an_object_a_part_and_a_json_body() -
         for path in paths:
             for headers in digest_headers(sent):
                 await cluster.put(path, sent, **headers)
+        wrong = digest_headers(sent)[0]
+        refused(
+            await cluster.call("POST", "/users", b'{"name": "a"}', wrong, app=cluster.apps.operator), 400, "BadDigest"
+        )
 
 
 async def test_a_header_that_a_request_cannot_honour_is_refused_and_changes_nothing() -> None:
@@ -78,6 +83,10 @@ async def test_a_header_that_a_request_cannot_honour_is_refused_and_changes_noth
             ("PUT /objects/k", COPY | {"x-copy-source-range": "bytes=0-1"}),
             ("PUT /objects/k", COPY | {"x-amz-meta-a": "b"}),
             ("PUT /objects/k", COPY | {"content-md5": encoded(bytes(16))}),
+            ("PUT /objects/k", COPY | {"content-type": "image/png"}),
+            ("PUT /objects/k", COPY | {"cache-control": "max-age=5"}),
+            ("PUT /objects/k", {"content-encoding": "aws-chunked"}),
+            ("DELETE /objects/kept", {"x-version-id": "null"}),
             ("PUT /buckets/new", {"x-amz-acl": "public-read"}),
             ("PUT /buckets/default/versioning", {"if-match": '"a"'}),
             ("PUT /buckets/default/versioning", {"content-encoding": "gzip"}),
@@ -108,4 +117,6 @@ async def test_the_headers_that_tools_and_proxies_add_to_every_request_are_accep
     async with running_cluster() as cluster:
         await cluster.done("PUT", "/buckets/new", headers=everywhere)
         await cluster.done("GET", "/buckets/new/objects", headers=everywhere | of_caches)
+        await cluster.put("/objects/kept", b"content")
+        await cluster.done("PUT", "/objects/k", headers=COPY | {"content-type": "application/x-www-form-urlencoded"})
         await cluster.done("DELETE", "/buckets/new/objects/k", headers=everywhere)
