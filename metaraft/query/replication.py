@@ -16,7 +16,7 @@ from metaraft.protocol.queries.replication import (
 from metaraft.protocol.replication import BacklogEntry, Link
 from metaraft.protocol.slices import SKIPPED_ROWS_MAX
 from metaraft.rows import replication as stored
-from metaraft.rows.lookups import feature_level
+from metaraft.rows.lookups import feature_level, find_bucket
 from metaraft.rows.pause import is_paused
 from metaraft.rows.schema import Reader, prefix_range_end, versions_prefix
 from metaraft.rows.slices import work_share_for_query
@@ -28,9 +28,8 @@ def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_
         _links_with_oldest_waiting_time(rows, bucket.space, stored.replication_links_of(rows, bucket)),
         stored.ancestor_clusters(rows, bucket.space),
     )
-    return LinksFound(
-        links, bucket, stored.find_replication_rules(rows, bucket), ancestors, feature_level(rows), is_paused(rows)
-    )
+    rules, disabled = stored.find_replication_rules(rows, bucket), _disabled_links(rows, (link for link, _ in links))
+    return LinksFound(links, bucket, rules, ancestors, feature_level(rows), is_paused(rows), disabled)
 
 
 def list_verification_differences(rows: Reader, space: int, query: ListDifferences, _rows_max: int) -> DifferencesFound:
@@ -41,7 +40,19 @@ def list_verification_differences(rows: Reader, space: int, query: ListDifferenc
 
 def list_links(rows: Reader, space: int, _query: ListLinks, _rows_max: int) -> LinksFound:
     """Return all replication links."""
-    return LinksFound(_links_with_oldest_waiting_time(rows, space, stored.all_replication_links(rows, space)))
+    links = stored.all_replication_links(rows, space)
+    return LinksFound(_links_with_oldest_waiting_time(rows, space, links), disabled=_disabled_links(rows, links))
+
+
+def _disabled_links(rows: Reader, links: Iterable[Link]) -> tuple[int, ...]:
+    """Return the ids of the links that no enabled rule uses. New versions do not enter their backlogs."""
+
+    def is_enabled(link: Link) -> bool:
+        bucket = find_bucket(rows, link.bucket)
+        rules = stored.find_replication_rules(rows, bucket) if isinstance(bucket, Bucket) else None
+        return rules is not None and any(route.target == link.target for route in rules.routes)
+
+    return tuple(link.link_id for link in links if not is_enabled(link))
 
 
 def _links_with_oldest_waiting_time(

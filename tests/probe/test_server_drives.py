@@ -212,6 +212,7 @@ def test_a_refill_advises_nothing_that_the_server_does_itself():
     assert "trilith member" not in server.running.said
     with site.stopped():
         server.drives[2].erase()
+    wait(lambda: sum(one["up"] for one in site.status().get("chunkds", ())) >= 3)  # the other daemons have started
     readings = [found for found, _ in readings_until_ok(site) if "is rebuilding the data on" in str(found)]
     assert readings
     assert not {one["command"] for found in readings for one in found} - {""}

@@ -371,7 +371,10 @@ def _add_findings_and_derive_state(facts: StatusFacts, findings: list[Finding]) 
                 facts.findings.append(Finding(severity, f"{subject}: {plural(len(more), 'more finding')}", subject))
     if facts.protection is not None and any(DRIVE_LOSS_NOT_TOLERATED_YET in one.text for one in findings):
         later = ", once the work in progress has finished"
-        facts.protection.summary = [line + later * line.startswith("survives") for line in facts.protection.summary]
+        facts.protection.summary = [
+            line.partition(", once ")[0] + later if line.startswith("survives") else line
+            for line in facts.protection.summary
+        ]
     problems = [one for one in facts.findings if one.is_problem]
     facts.reasons = [one.text_with_command + f" ({'; '.join(one.details)})" * bool(one.details) for one in problems]
     facts.notes = [one.text_with_command for one in facts.findings if not one.is_problem]

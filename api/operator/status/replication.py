@@ -76,15 +76,17 @@ async def read(survey: StatusInputs, _space: SpaceInfo, report: SectionReport) -
     found = await read_replication_progress(survey.calls)
     for link, since_ms in sorted(found.links, key=lambda pair: pair[1] or math.inf):
         if not link.removed:
-            await _report_bucket_replication(survey, link, since_ms, report)
+            await _report_bucket_replication(
+                survey, link, replication_link_state(link, since_ms, found), since_ms, report
+            )
     survey.facts.replication = replication_link_states(found)
     report.add_metrics(_REPLICATION, survey.facts.replication, bucket="bucket", target="target")
 
 
 async def _report_bucket_replication(
-    survey: StatusInputs, link: Link, since_ms: int | None, report: SectionReport
+    survey: StatusInputs, link: Link, state: LinkState, since_ms: int | None, report: SectionReport
 ) -> None:
-    state, key, error = replication_link_state(link, since_ms), "", link.error
+    key, error = "", link.error
     # Look for an error in the backlog, because the replication's own counters cover only versions that the target has
     # rejected.
     if link.waiting and not error:

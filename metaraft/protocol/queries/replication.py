@@ -8,8 +8,8 @@ from metaraft.protocol.replication import AncestorCluster, BacklogEntry, Differe
 
 
 class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
-    """Replication links, each with the time since which its oldest unsent version has been waiting. Only
-    `GetReplication` sets the other fields."""
+    """Replication links, each with the time since which its oldest unsent version has been waiting. `disabled`
+    has the ids of the links that no enabled rule uses. Only `GetReplication` sets the other fields."""
 
     links: tuple[tuple[Link, int | None], ...]
     bucket: Bucket | None = None
@@ -17,6 +17,7 @@ class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
     ancestors: tuple[AncestorCluster, ...] = ()
     level: int = 3
     paused: bool = False
+    disabled: tuple[int, ...] = ()
 
 
 class DifferencesFound(msgspec.Struct, frozen=True, tag="differences_found"):

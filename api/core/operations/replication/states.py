@@ -41,7 +41,7 @@ class LinkState(msgspec.Struct, frozen=True):
     `lag_s` seconds. `failed` of them have failed and will be retried. More may be found while `searching` for existing
     versions is true. `unsendable` versions could not be sent because of their encryption, and `left_out` of them still
     exist without a replica. `error` explains why the target cannot be used. While `checking` is true, `error` and
-    `failed` may be outdated.
+    `failed` may be outdated. While `disabled` is true, no rule sends new versions to the target.
     """
 
     bucket: str
@@ -58,6 +58,7 @@ class LinkState(msgspec.Struct, frozen=True):
     left_out: int = 0
     checking: bool = False
     verification: VerificationState | None = None
+    disabled: bool = False
 
     @property
     def differences(self) -> int:
@@ -78,6 +79,8 @@ class LinkState(msgspec.Struct, frozen=True):
     def problem_descriptions(self) -> list[str]:
         """Short descriptions of the problems, other than lag, that keep the target from being up to date."""
         phrases = [f"{self.failed:,} failed"] if self.failed else []
+        if self.disabled:
+            phrases.append("all rules are disabled")
         if self.left_out:
             phrases.append(f"{plural(self.left_out, 'encrypted version')} left out")
         if self.verification is not None and self.verification.running:
@@ -89,13 +92,13 @@ class LinkState(msgspec.Struct, frozen=True):
 def replication_link_states(found: LinksFound) -> list[LinkState]:
     """Return the replication state of each pair of bucket and target that a rule still uses, sorted by bucket and
     target."""
-    states = [replication_link_state(link, since_ms) for link, since_ms in found.links if not link.removed]
+    states = [replication_link_state(link, since_ms, found) for link, since_ms in found.links if not link.removed]
     return sorted(states, key=lambda state: (state.bucket, state.target))
 
 
-def replication_link_state(link: Link, since_ms: int | None) -> LinkState:
+def replication_link_state(link: Link, since_ms: int | None, found: LinksFound) -> LinkState:
     """Return the state of the replication of one bucket to one target. `since_ms` is the time since which its oldest
-    pending version has been waiting."""
+    pending version has been waiting, and `found` is the response that lists the link."""
     return LinkState(
         bucket=link.bucket,
         target=link.target,
@@ -111,6 +114,7 @@ def replication_link_state(link: Link, since_ms: int | None) -> LinkState:
         left_out=max(0, link.unsendable - link.settled),
         checking=link.asked > 0,
         verification=None if link.verification is None else _verification_state(link.verification),
+        disabled=link.link_id in found.disabled,
     )
 
 

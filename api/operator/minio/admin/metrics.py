@@ -150,6 +150,8 @@ def _erasure_set_samples(reading: MetricsSnapshot) -> Iterator[_Sample]:
     (data, parity, _), online = _redundancy_scheme(status), sum(map(_is_online, status.chunkds))
     reads = max(data, len(status.chunkds) - parity)
     writes = max(reads, (data + parity) // 2 + 1)
+    # The bucket with the least redundancy is the first to have unreadable objects.
+    reads = max(reads, len(status.chunkds) - min(status.bucket_copies, default=parity + 1) + 1)
     is_healthy = status.state != "unavailable" and online >= writes
     yield "cluster_health_status", "overall_health", is_healthy, {}
     yield "cluster_write_quorum", "overall_write_quorum", writes, {}

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from api.app import build_api_process
 from api.core.kms.registry import reseal_named_keys
-from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, report
+from api.operator.status import backups, bucket_snapshots, jobs, lifecycle, notifications, report
 from api.operator.status.handler import FINDINGS_MAX, METADATA_SECTIONS, SUBJECTS
 from api.protocols.origin import edge_status as edge_facts
 from api.runtime.http.timestamps import iso_time, parse_iso_ms
@@ -300,6 +300,13 @@ async def a_replication_stands_still_without_an_error(patch):
 async def a_webhook_is_down(_patch):
     async with dead_webhook() as w:
         yield w
+
+
+async def test_notifications_that_wait_are_not_up_to_date(monkeypatch):
+    usual = notifications._sum_deliveries
+    monkeypatch.setattr(notifications, "_sum_deliveries", lambda *given: replace(usual(*given), failing=0, lag_s=0))
+    async with dead_webhook() as w:
+        await until(w.facts, lambda facts: "notifications: 1 target, 20 changes waiting" in str(facts["notes"]))
 
 
 @breaks("feeds", "the bucket default rejects writes", "target list")

@@ -26,6 +26,15 @@ async def test_the_wait_fails_without_a_rule_and_while_a_version_is_left_out():
         assert "up to date" in await near.wait()
 
 
+async def test_a_target_whose_rules_are_disabled_is_not_up_to_date():
+    async with two_sites() as (near, _):
+        await near.replicate(rule().replace("<Status>Enabled", "<Status>Disabled", 1))
+        await near.put("k", b"12345")
+        await near.caught_up()
+        assert "data -> far: all rules are disabled;" in (await near.trilith("replication", "list", "data")).output
+        assert "replication of data to far: all rules are disabled" in (await near.cluster.apps.status.read()).notes
+
+
 async def test_the_wait_judges_by_a_new_attempt_and_an_idle_target_is_checked(monkeypatch):
     monkeypatch.setattr(link, "RETRY_S_MAX", 10**6)
     async with two_sites() as (near, far):

@@ -75,6 +75,15 @@ async def test_public_metrics_show_usage_and_lost_drives(monkeypatch):
             await until(is_shown)
 
 
+async def test_the_read_tolerance_is_that_of_the_bucket_with_the_least_redundancy():
+    async with running_cluster() as cluster:
+        await cluster.apps.nodes.wait_for_first_status()
+        await cluster.put("/buckets/two", b'{"copies": 2}')
+        status = await until(cluster.apps.status.read, lambda facts: 2 in facts.bucket_copies)
+        lines = render_metrics("/minio/metrics/v3", MetricsSnapshot(status, {}, [])).splitlines()
+        assert [line.split()[-1] for line in lines if line.startswith("minio_cluster_erasure_set_read_tol")] == ["1.0"]
+
+
 async def test_without_a_quorum_the_job_stays_up_and_shows_no_health_and_no_usage():
     async with running_cluster() as cluster:
         skip_idle_time()

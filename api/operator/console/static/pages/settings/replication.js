@@ -30,7 +30,7 @@ function describeScope(rule) {
 function describeLag(link) {
   const behind = link.waiting > 0 && `${plural(link.waiting, "version")} (${formatSize(link.waiting_bytes)}) and ${duration(link.lag_s)} behind`;
   const isInDoubt = link.error || link.left_out || link.verification?.differences || link.verification?.running;
-  return [link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || (isInDoubt ? "nothing pending" : "up to date");
+  return [link.disabled && "all rules are disabled", link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || (isInDoubt ? "nothing pending" : "up to date");
 }
 
 // Returns `rules` plus a new rule from the form. Rules in S3's legacy (V1) schema are converted, because the two
