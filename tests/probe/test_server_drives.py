@@ -212,7 +212,8 @@ def test_a_refill_advises_nothing_that_the_server_does_itself():
     assert "trilith member" not in server.running.said
     with site.stopped():
         server.drives[2].erase()
-    wait(lambda: sum(one["up"] for one in site.status().get("chunkds", ())) >= 3)  # the other daemons have started
+    # The disk that was refilled before counts as down until the API process has read its new id from the metadata.
+    wait(site.status, lambda facts: facts.get("protection") and "chunk-2 is" not in str(facts["reasons"]), pause_s=0.2)
     readings = [found for found, _ in readings_until_ok(site) if "is rebuilding the data on" in str(found)]
     assert readings
     assert not {one["command"] for found in readings for one in found} - {""}
