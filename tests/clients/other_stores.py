@@ -81,8 +81,9 @@ def seaweedfs(folder):
     return _running(folder, ports[0], "weed", "server", *options)
 
 
-def garage(folder):
-    """One node in Garage's usual region, `garage`."""
+def garage(folder, web_port=None):
+    """One node in Garage's usual region, `garage`. On `web_port` it serves each website as BUCKET.web.localhost."""
+    web = f'[s3_web]\nbind_addr = "127.0.0.1:{web_port}"\nroot_domain = ".web.localhost"' if web_port else ""
     port, rpc_port = free_loopback_ports(2)
     (folder / "garage.toml").write_text(f"""
         metadata_dir = "{folder}/meta"
@@ -94,6 +95,7 @@ def garage(folder):
         [s3_api]
         s3_region = "garage"
         api_bind_addr = "127.0.0.1:{port}"
+        {web}
     """)
 
     def prepare():

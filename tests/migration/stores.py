@@ -38,6 +38,7 @@ class Store(NamedTuple):
 
     url: str
     key: tuple[str, str] | None = ROOT
+    region: str = "us-east-1"
 
     def send(self, method, path, query=None, body=b"", headers=None):
         target = quote(path) + (f"?{urlencode(query, quote_via=quote)}" if query else "")
@@ -47,7 +48,7 @@ class Store(NamedTuple):
             sent["content-md5"] = b64encode(hashlib.md5(body).digest()).decode()
         if self.key:
             sent["x-amz-content-sha256"] = hashlib.sha256(body).hexdigest()
-            region = "" if path.startswith("/minio/admin/") else "us-east-1"
+            region = "" if path.startswith("/minio/admin/") else self.region
             sent |= sign_headers(
                 ConnectionSettings(self.url, *self.key), method, target, sent, time.time(), "s3", region
             )

@@ -19,6 +19,7 @@ from tests.driver import TRILITH, trilith
 from tests.folders import DISK, short_folder
 from tests.migration.facts import differences, read_facts
 from tests.migration.filling import admin, configure, fill, put, upload
+from tests.migration.importing import run_import
 from tests.migration.killed import FROZEN, kill_all
 from tests.migration.stores import ENCODING, KEY_NAME, ROOT, VARIABLES, Service, Store, damage
 from tests.polling import block_until
@@ -204,7 +205,7 @@ def change_users(store, keys):
 def interrupt(site, target, pattern, count):
     """Kill an export just before the request that is the `count`th to match."""
     log, killed = site.folder.parent / "log", [sys.executable, "-m", "tests.migration.killed", pattern, str(count)]
-    line = site.line(target.url, "--delete", "--yes", program=killed)
+    line = site.line(target.url, "--delete", "--bypass", "--yes", program=killed)
     with log.open("w") as file, subprocess.Popen(**line, stderr=file, stdout=file) as process:
         block_until(lambda: process.poll() is not None or FROZEN in log.read_text())
         assert process.poll() is None, log.read_text()
@@ -243,7 +244,7 @@ def test_minio_gets_the_last_state_on_its_old_volume_and_on_an_empty_one(top, st
         assert old._replace(key=keys[revoked]).send("GET", "/plain/a0").status == 403
     interrupt(site, old, r"PUT /plain/new-parts\?partNumber=2", 1)
     interrupt(site, old, r"PUT /minio/admin/v3/set-user-or-group-policy", 2)
-    assert site.export(old, "--delete", "--yes")["sent"] == 0
+    assert site.export(old, "--delete", "--bypass", "--yes")["sent"] == 0
     assert differences(last, comparable(old, keys)) == {}
 
     empty = minio(stack, top / "empty", release)
@@ -278,7 +279,15 @@ def test_without_delete_the_target_keeps_what_only_it_has_and_does_not_publish_i
     assert target._replace(key=None).send("GET", "/box/theirs").status == 403
 
     report = site.export(target, "--delete", "--yes", code=8)
-    assert {name.partition(" ")[0] for name in report["errors"]} == {"vault", "vault/kept"}
+    assert (changes_of(report), [*report["kept"]]) == (
+        dict.fromkeys(changes_of(report), 0),
+        ["box/theirs version null"],
+    )
+    assert target._replace(key=("theirs", "their-secret")).send("GET", "/box").value("Code") == "AccessDenied"
+
+    named = [f"--make-equal={name}" for name in ("box", "other", "vault")]
+    report = site.export(target, "--delete", *named, "--make-users-equal", "--bypass", "--yes", code=8)
+    assert ([name.partition(" ")[0] for name in report["errors"]], report["identities_removed"]) == (["vault/kept"], 1)
     assert target._replace(key=None).must("GET", "/box/both").body == b"older"
     assert [target.send("HEAD", path).status for path in ("/box/theirs", "/other", "/vault/kept")] == [
         404,
@@ -299,8 +308,42 @@ def test_delete_spares_the_objects_that_the_takeover_has_left_out(top, stack, co
     site = Site(stack.enter_context(Service(TRILITH, [top / "data"], variables, "--apis=1")).ready(), top / "data", {})
     site.store.must("DELETE", "/box/deleted")
     report = site.export(target := minio(stack, top / "data"), "--delete", "--yes", code=8)
-    assert (report["deleted"], ["OnlyCopy" in why for why in report["errors"].values()]) == (1, [True] * count)
+    assert (report["deleted"], [*report["kept"]]) == (1, [f"box/{key} version null" for key in range(count)])
     assert [target.send("HEAD", f"/box/{key}").status for key in ("deleted", 0)] == [404, 200]
+
+
+def test_a_rollback_spares_what_minio_has_received_after_the_takeover(top, stack):
+    def add(store, name):
+        for path in (f"/{name}", f"/box/{name}"):
+            put(store, path)
+        admin(store, "add-user", {"accessKey": name}, {"secretKey": "their-secret", "status": "enabled"}, sealed=True)
+
+    with ExitStack() as first:
+        put(old := minio(first, top / "data"), "/box")
+        add(old, "early")
+    site = started(stack, top / "data", {})
+    for path in ("/early", "/box/early"):
+        site.store.must("DELETE", path)
+    call(site.store, "DELETE", "remove-user", accessKey="early")
+    add(target := minio(stack, top / "data"), "late")
+    site.export(target, "--delete", "--yes", code=8)
+    for name, status in (("early", 404), ("late", 200)):
+        user = target.send("GET", "/minio/admin/v3/user-info", {"accessKey": name})
+        assert {user.status, *(target.send("HEAD", path).status for path in (f"/{name}", f"/box/{name}"))} == {status}
+
+
+def test_a_rollback_after_an_import_deletes_what_the_import_has_copied(top, stack):
+    site, target = started(stack, top / "data", {}), minio(stack, top / "target")
+    for path in ("/box", "/box/deleted", "/box/replaced", "/gone", "/gone/key"):
+        put(target, path, b"old" * (path.count("/") - 1))
+    run_import(top / "data", "s3", target.url)
+    put(target, "/box/late", b"late")
+    put(site.store, "/box/replaced", b"new")
+    for path in ("/box/deleted", "/gone/key", "/gone"):
+        site.store.must("DELETE", path)
+    assert [*site.export(target, "--delete", "--yes", code=8)["kept"]] == ["box/late version null"]
+    assert [target.send("HEAD", path).status for path in ("/box/deleted", "/gone", "/box/late")] == [404, 404, 200]
+    assert target.must("GET", "/box/replaced").body == b"new"
 
 
 def test_encrypted_objects_arrive_in_plain_text_only_on_request(top, stack):

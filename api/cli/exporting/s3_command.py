@@ -1,6 +1,7 @@
 """`trilith export s3`: copies this cluster's buckets to another S3 store, and skips what is already there."""
 
 import os
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
@@ -14,10 +15,14 @@ from api.cli.importing.s3_command import jobs_option, other_store_connection_set
 from api.cli.options import BUCKET, SelectedCluster, plan_option, uses_object_port, yes_option
 from api.cli.output import confirm, print_json, print_message
 from api.client.endpoint import find_connection_settings
-from api.client.http import http_status_of
+from api.client.http import Client, decode, http_status_of
+from api.client.ports import find_operator_port_settings
 from api.client.progress import escape_for_terminal
+from api.core.events.notifications.schema import TargetList
 from api.migration.exporting.identities import read_identities
-from api.migration.exporting.run import Export, Options, Plan
+from api.migration.exporting.options import Options
+from api.migration.exporting.results import Plan
+from api.migration.exporting.run import Export
 from api.migration.importing import run as importing
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import TrilithError
@@ -30,8 +35,32 @@ from cluster.text import human_bytes, plural, plural_with_commas
 @click.argument("buckets", nargs=-1, type=BUCKET)
 @plan_option
 @click.option(
-    "--delete", is_flag=True, help="Also delete from the target what this cluster does not have. Asks for confirmation."
+    "--rename",
+    "renames",
+    multiple=True,
+    metavar="BUCKET=NAME",
+    help="Give a bucket another name at the target. Can be repeated.",
 )
+@click.option(
+    "--delete",
+    is_flag=True,
+    help="Also remove from the target what this cluster once had and has removed. Asks for confirmation.",
+)
+@click.option(
+    "--make-equal",
+    multiple=True,
+    type=BUCKET,
+    help=(
+        "With --delete, also delete or replace the objects and settings that this cluster never had, in this bucket of "
+        "the target. Can be repeated."
+    ),
+)
+@click.option(
+    "--make-users-equal",
+    is_flag=True,
+    help="With --delete, also delete or replace MinIO's users, groups, policies and keys that this cluster never had.",
+)
+@click.option("--bypass", is_flag=True, help="With --delete, override governance retention and legal holds.")
 @yes_option
 @click.option("--unencrypted", is_flag=True, help="Send encrypted objects in plain text if the target cannot encrypt.")
 @jobs_option
@@ -40,7 +69,11 @@ def s3(
     url: str,
     buckets: tuple[str, ...],
     plan: bool,
+    renames: tuple[str, ...],
     delete: bool,
+    make_equal: tuple[str, ...],
+    make_users_equal: bool,
+    bypass: bool,
     yes: bool,
     unencrypted: bool,
     jobs: int,
@@ -52,13 +85,22 @@ def s3(
     Set TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY to the credentials for that store. If the target is MinIO and
     you give no BUCKETS, the users, groups, policies and keys are copied too. To resume, run the same command again.
     Objects that are already identical are skipped.
+
+    The target keeps whatever this cluster never had, and all its protections, unless an option says otherwise.
     """
+    if (make_equal or make_users_equal or bypass) and not delete:
+        raise click.UsageError("--make-equal, --make-users-equal and --bypass need --delete")
     if delete and as_json and not (yes or plan):
         raise click.UsageError("--delete with --json needs --yes or --plan")
     target, access = other_store_connection_settings(url, None, "TARGET"), find_connection_settings(*cluster)
     options = Options(
         buckets=buckets,
+        new_names=_parse_renames(renames, buckets),
         deletes=delete,
+        equal_buckets=make_equal,
+        equal_users=make_users_equal,
+        bypasses_locks=bypass,
+        registered_targets=partial(_read_registered_targets, cluster),
         allows_plain=unencrypted,
         jobs=jobs,
         region=os.environ.get("TARGET_REGION") or DEFAULT_REGION,
@@ -70,7 +112,8 @@ def s3(
         if plan or (delete and not yes):
             _print_export_plan(planned := export.plan(), deletes=delete, as_json=as_json)
             if plan:
-                raise SystemExit(CommandExit.INCOMPLETE if planned.failed.count or planned.left_out else CommandExit.OK)
+                is_incomplete = planned.failed.count or planned.left_out or planned.kept.count
+                raise SystemExit(CommandExit.INCOMPLETE if is_incomplete else CommandExit.OK)
             confirm()
         try:
             with with_progress_output(importing.Options()) as printing:
@@ -83,6 +126,24 @@ def s3(
     _print_export_result(export, as_json=as_json)
     if not export.target_matches_cluster:
         raise SystemExit(CommandExit.INCOMPLETE)
+
+
+def _parse_renames(renames: tuple[str, ...], buckets: tuple[str, ...]) -> dict[str, str]:
+    new_names: dict[str, str] = {}
+    for text in renames:
+        old, _, new = text.partition("=")
+        if not old or not re.fullmatch(r"[\w.-]+", new, re.ASCII):
+            raise click.UsageError(f"--rename needs BUCKET=NAME, such as backups=acme-backups, and not {text!r}")
+        if new_names.setdefault(old, new) != new:
+            raise click.UsageError(f"--rename gives the bucket {old} two names")
+        if buckets and old not in buckets:
+            raise click.UsageError(f"--rename refers to the bucket {old}, which is not among the buckets to export")
+    return new_names
+
+
+def _read_registered_targets(cluster: SelectedCluster) -> dict[str, str]:
+    with Client(find_operator_port_settings(*cluster)) as client:
+        return {one.name: one.url for one in decode(client.call("GET", "/targets"), TargetList).targets}
 
 
 @contextmanager
@@ -107,13 +168,17 @@ def _print_export_plan(plan: Plan, *, deletes: bool, as_json: bool) -> None:
     for one in plan.buckets:
         equal = f"; {one.equal:,} are already identical" if one.equal else ""
         equal += f", and {one.retagged:,} of them need their tags updated" if one.retagged else ""
-        surplus = f"; {one.surplus:,} {'to remove' if deletes else 'are only at the target'}" if one.surplus else ""
+        count = one.surplus - one.kept
+        surplus = f"; {count:,} {'to remove' if deletes else 'are only at the target'}" if count else ""
+        surplus += f"; {one.kept:,} stay at the target" if one.kept else ""
         sent = f"{plural(one.objects, 'object')} to send, {human_bytes(one.bytes)}"
         click.echo(f"{escape_for_terminal(one.name)}: {sent}{equal}{surplus}")
     title = "to remove from the target:" if deletes else "only at the target:"
     print_names_with_reasons(f"versions {title}", plan.surplus_versions)
     print_titled_list("to create or replace:", plan.changed)
     print_names_with_reasons(title, plan.surplus)
+    print_titled_list("protections to weaken at the target:", [f"{one}: {how}" for one, how in plan.weakened.items()])
+    print_names_with_reasons("to keep at the target:", plan.kept)
     print_titled_list("left out:", plan.left_out)
     print_names_with_reasons("cannot be sent:", plan.failed)
 
@@ -137,6 +202,8 @@ def _print_export_result(export: Export, *, as_json: bool) -> None:
             "errors": report.failed.first | report.conflicts.first,
             "left_out": report.not_copied,
             "notes": report.differences,
+            "kept": report.kept.first,
+            "weakened": report.weakened,
         }
         print_json(document)
         return
@@ -145,15 +212,15 @@ def _print_export_result(export: Export, *, as_json: bool) -> None:
     click.echo(f"{sent}, {report.equal:,} already identical{retagged}, {report.deleted:,} removed")
     if export.users:
         click.echo(f"users, groups, policies and keys: {added:,} set, {removed:,} removed")
-    others = (
-        f", and {plural_with_commas(count.surplus, 'other')}; --plan lists them, and --delete removes them"
-        if count.surplus
-        else ""
-    )
+    others = f", and {plural_with_commas(count.surplus, 'other')}" if count.surplus else ""
+    if count.surplus and not report.kept.count:
+        others += "; --plan lists them, and --delete removes those that this cluster once had"
     click.echo(
         f"the target has {count.present:,} of the {plural_with_commas(count.source, 'object')} of this cluster{others}"
     )
     print_titled_list("note:", report.differences)
+    print_titled_list("weakened at the target:", [f"{one}: {how}" for one, how in report.weakened.items()])
+    print_names_with_reasons("kept at the target:", report.kept)
     print_titled_list("left out, or different:", report.not_copied)
     print_names_with_reasons("failed:", report.failed)
     print_names_with_reasons("not replaced:", report.conflicts)

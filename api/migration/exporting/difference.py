@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from api.migration.exporting.stores import TargetKind
 from api.migration.importing.alignment import (
@@ -25,6 +25,14 @@ from api.migration.importing.listing import CUSTOMER_KEY, NULL, Version, Version
 UNENCRYPTED = "the encryption of objects, as --unencrypted allows"
 """The line in the export's report for a copy that the target stores unencrypted. The export's record of copied versions
 stores this text, and later exports compare it."""
+
+type Placement = Literal["versions", "replace", "append"]
+"""How a bucket's objects are stored at the target.
+
+* `versions`: both buckets have versioning, so the target gets every version.
+* `replace`: the target gets the current objects, and a write replaces the previous object.
+* `append`: the target gets the current objects, and keeps the previous ones, because only its bucket has versioning.
+"""
 
 _HEX_ID = re.compile(r"[0-9a-f]{32}")
 
@@ -47,7 +55,7 @@ class KeyDifference:
     * `replaced` contains the target's versions whose ids are needed for the missing versions, keyed by id.
     * `surplus` lists the target's remaining versions.
     * `withheld` lists the SSE-C versions, which only their clients can decrypt.
-    * `is_conflict` means that a write would destroy a newer object that exists only at the target.
+    * `omitted` lists the older versions and the delete markers, if the target gets only the current objects.
     """
 
     missing: Mapping[Version, CopyIdentity]
@@ -55,7 +63,17 @@ class KeyDifference:
     replaced: Mapping[str, Version]
     surplus: Versions
     withheld: Versions
-    is_conflict: bool
+    omitted: Versions
+
+    @property
+    def overwritten(self) -> Versions:
+        """The target's objects that sending would destroy, and whose content this cluster does not have."""
+        contents = {(one.etag, one.size) for one in self.missing}
+        return tuple(
+            one
+            for one in self.replaced.values()
+            if one.version_id == NULL and not one.marker and (one.etag, one.size) not in contents
+        )
 
 
 def to_minio_version_id(version_id: str) -> str:
@@ -74,44 +92,43 @@ def has_same_id_and_date(version: Version, copy: Version) -> bool:
 
 
 def compare_key_versions(
-    source: Versions, target: Versions, copied: Mapping[str, str], kind: TargetKind, *, versioned: bool
+    source: Versions, target: Versions, copied: Mapping[str, str], kind: TargetKind, placement: Placement
 ) -> KeyDifference:
     """Compare the versions of one key in this cluster (`source`) with those at the target.
 
-    `copied` contains the key's entries in the record of earlier exports. `versioned` means that the bucket in this
-    cluster has or had versioning.
+    `copied` contains the key's entries in the record of earlier exports.
     """
+    omitted: Versions = ()
+    candidates = target
+    if placement != "versions":
+        count = len(source) - (bool(source) and not source[-1].marker)
+        omitted, source, candidates = source[:count], source[count:], target[-1:]
     withheld = tuple(one for one in source if one.encryption == CUSTOMER_KEY)
     source = tuple(one for one in source if one.encryption != CUSTOMER_KEY)
-    wanted = _assign_copy_identities(source, kind, versioned=versioned)
+    wanted = _assign_copy_identities(source, kind, placement)
     if kind == "plain":
-        pairs = pair_versions_with_copies(source, target, compare_versions(source, target, copied, versioned=versioned))
+        aligned = compare_versions(source, candidates, copied, versioned=True)
+        pairs = pair_versions_with_copies(source, candidates, aligned)
     else:
         pairs = _pair_versions_with_copies(wanted, target, copied, can_insert=kind == "minio")
     originals, copies = {version for version, _ in pairs}, {copy for _, copy in pairs}
     missing = {version: identity for version, identity in wanted.items() if version not in originals}
-    needed = {identity.version_id: identity for identity in missing.values()}
+    needed = {identity.version_id for identity in missing.values()} - {""}
     replaced = {one.version_id: one for one in target if one not in copies and one.version_id in needed}
-    is_conflict = any(
-        (one.modified_ms or 0) > needed[NULL].date_ms
-        and copy_record_id(NULL, one.etag) not in copied
-        and not one.marker
-        for one in replaced.values()
-        if one.version_id == NULL and all(one.etag != version.etag for version in missing)
-    )
     surplus = tuple(one for one in target if one not in copies and one.version_id not in replaced)
-    return KeyDifference(missing, pairs, replaced, surplus, withheld, is_conflict)
+    return KeyDifference(missing, pairs, replaced, surplus, withheld, omitted)
 
 
-def _assign_copy_identities(source: Versions, kind: TargetKind, *, versioned: bool) -> dict[Version, CopyIdentity]:
-    """Return the id and date that the copy of each version should get. The id is empty for a versioned bucket in a
-    generic S3 store, because such a store assigns ids itself."""
+def _assign_copy_identities(source: Versions, kind: TargetKind, placement: Placement) -> dict[Version, CopyIdentity]:
+    """Return the id and date that the copy of each version should get. The id is empty if the target assigns it."""
     found: dict[Version, CopyIdentity] = {}
     last = CopyIdentity("", 0)
     for version in source:
         date_ms = version.modified_ms or 0
-        if kind != "minio":
-            last = CopyIdentity("" if kind == "plain" and versioned else version.version_id, date_ms)
+        if kind == "plain":
+            last = CopyIdentity(NULL if placement == "replace" else "", date_ms)
+        elif kind == "trilith":
+            last = CopyIdentity(version.version_id, date_ms)
         elif date_ms == last.date_ms:
             last = CopyIdentity(to_minio_version_id(version.version_id), date_ms, last.nanoseconds + 1)
         else:  # an imported or replicated version may have an earlier date than its predecessor

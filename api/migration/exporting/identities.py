@@ -28,7 +28,7 @@ from api.migration.exporting.policies import (
     translate_denials_for_user,
     translate_identity_policy,
 )
-from api.migration.exporting.takeover_losses import ItemsNotTakenOver
+from api.migration.exporting.takeover import TakenOverData
 from api.migration.minio.users.export import ExportedGroup, ExportedKey, ExportedUser, IamExport
 from api.operator.declarations.export import export_cluster_declaration
 from api.operator.declarations.permissions import policy_from_permissions
@@ -52,12 +52,12 @@ class ClusterIdentities(NamedTuple):
 
     declaration: Declaration
     restricted_keys: frozenset[str]
-    losses: ItemsNotTakenOver
+    takeover: TakenOverData | None
 
 
 async def read_identities(site: TargetCluster) -> ClusterIdentities:
-    """Read the users with their secret keys, the KMS keys that only some users may use, and the list of items that were
-    not copied when this cluster took over MinIO's data.
+    """Read the users with their secret keys, the KMS keys that only some users may use, and the data that this cluster
+    has taken over from MinIO.
 
     Raises Refused (LevelTooLow) if the cluster's feature level is too low, and Unavailable if the metadata cannot be
     read.
@@ -68,7 +68,7 @@ async def read_identities(site: TargetCluster) -> ClusterIdentities:
         restricted |= {one.name for one in page.keys if one.key and ANY_KEY_USER not in one.key.users}
         after, more = page.keys[-1].name if page.keys else "", page.more
     declaration = (await export_cluster_declaration(site, with_secrets=True)).declaration
-    return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), ItemsNotTakenOver.load(site.config))
+    return ClusterIdentities(declaration, frozenset(restricted - {DEFAULT_KEY}), TakenOverData.load(site.config))
 
 
 @dataclass(frozen=True, slots=True)

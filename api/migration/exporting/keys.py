@@ -1,16 +1,21 @@
 """Sends, updates and removes the versions of one key at the target. A key that fails is added to the report with the
 reason."""
 
-from collections.abc import Callable
-from dataclasses import KW_ONLY, dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import lock_from_headers, put_object_subresource, strengthen_object_lock, tagging_document
-from api.migration.exporting.difference import CopyIdentity, KeyDifference, compare_key_versions
+from api.client.s3_writes import put_object_subresource, strengthen_object_lock, tagging_document
+from api.migration.exporting.comparison import correct_listed_versions
+from api.migration.exporting.difference import CopyIdentity, KeyDifference, Placement, compare_key_versions
 from api.migration.exporting.encryption import TargetEncryption
+from api.migration.exporting.exposure import is_readable_without_key
+from api.migration.exporting.features import TargetFeatures
+from api.migration.exporting.options import Consent
+from api.migration.exporting.provenance import Provenance
+from api.migration.exporting.results import ExportReport
 from api.migration.exporting.stores import VERSION_ID_HEADER, TargetKind, reword_message_for_export
-from api.migration.exporting.takeover_losses import ItemsNotTakenOver
 from api.migration.exporting.transfer import ExportTransfer
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id, source_record_id
 from api.migration.importing.attempts import retry_key_operation
@@ -18,18 +23,17 @@ from api.migration.importing.listing import (
     NULL,
     Version,
     Versions,
+    head_version,
     list_key_versions,
     list_versions,
     list_versions_with_tags,
 )
 from api.migration.importing.metadata import fetch_active_lock, fetch_tags_if_different
 from api.migration.importing.record import ImportRecord
-from api.migration.importing.report import Report
 from api.migration.importing.transfer import WorkerClients
 from api.protocols.s3.formats.locks import BYPASS, write_legal_hold, write_retention
 from api.protocols.s3.formats.originals import QUIET
 from api.protocols.s3.protocol import xml
-from api.runtime.http.storage_classes import STORAGE_CLASS
 from api.runtime.http.timestamps import iso_time
 from cluster.errors import Refused, suppress_refused
 from metaraft.protocol.locks import Lock
@@ -42,9 +46,6 @@ _NO_EVENT_HEADERS: dict[TargetKind, dict[str, str]] = {
 }
 """The headers that suppress the target's event notification for a change. This cluster has already sent that event."""
 
-_LOCAL_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
-"""The storage classes that MinIO keeps on its own drives. Any other class is a remote tier."""
-
 
 @dataclass(frozen=True, slots=True)
 class ObjectKeyExporter:
@@ -52,51 +53,82 @@ class ObjectKeyExporter:
 
     The methods report errors that affect a single key, and raise errors that would affect other keys too.
 
-    `versioned` means that the bucket in this cluster has or had versioning. `has_lock` means that the bucket has object
-    lock in both stores. With `deletes`, a lock at the target is weakened if the lock in this cluster is weaker.
+    * `versioned` means that the bucket in this cluster has or had versioning, and `target_is_versioned` means the
+      same for the target's bucket.
+    * `has_lock` means that the bucket has object lock in both stores, and `target_has_lock` that the target's has.
+    * With `checks_exposure`, an anonymous request checks each copy as soon as it is written.
     """
 
-    bucket: str
+    consent: Consent
     kind: TargetKind
-    record: ImportRecord
-    report: Report
+    placement: Placement
+    provenance: Provenance
+    report: ExportReport
+    features: TargetFeatures
     encryption: TargetEncryption
     _: KW_ONLY
-    versioned: bool
-    has_lock: bool
-    has_acls: bool
-    deletes: bool
-    losses: ItemsNotTakenOver
+    versioned: bool = False
+    has_lock: bool = False
+    target_is_versioned: bool
+    target_has_lock: bool
+    has_acls: bool = False
+    checks_exposure: bool = False
+
+    @property
+    def bucket(self) -> str:
+        """The bucket's name at the target."""
+        return self.consent.bucket
+
+    @property
+    def record(self) -> ImportRecord:
+        """The record of the exported versions."""
+        return self.provenance.record
 
     def send_missing_versions(self, key: str, listed: KeyDifference, stores: WorkerClients) -> None:
-        """Send the missing versions of a key, oldest first. If a version fails, the newer versions are not sent."""
+        """Send the missing versions of a key, oldest first. If a version fails, the newer versions are not sent.
+
+        Raises Refused (PublicAtTarget) if the target serves a private object to anonymous requests.
+        """
+        exposed: list[Version] = []
 
         def attempt(is_repeated: bool) -> None:
+            if why := self.features.why_key_unsupported(stores.target, key):
+                raise Refused("TargetLacks", why)
             difference = self._relist_and_compare_key(key, stores) if is_repeated else listed
+            copied = self.record.get_copies(self.bucket, key) if difference.replaced else {}
+            if why := why_not_overwrite(difference, copied, self.consent, self.provenance):
+                raise Refused("OnlyCopy", why)
             for version, identity in difference.missing.items():
                 if (before := difference.replaced.get(identity.version_id)) is not None:
                     self._delete_to_reuse_version_id(version, identity, before, stores)
-                self._send_version(version, identity, stores)
+                copy = self._send_version(version, identity, stores)
+                if self.checks_exposure and self._is_exposed(version, copy, stores):
+                    exposed.append(copy)
+                    self._delete(copy, stores)
+                    return
 
-        self._run_with_retries(key, stores, attempt)
+        is_removed = self._run_with_retries(key, stores, attempt)
+        if exposed:
+            outcome = "has removed that copy" if is_removed else "could not remove that copy"
+            raise Refused(
+                "PublicAtTarget",
+                f"the target served {key!r} without a key, so the export {outcome} and stopped; "
+                "revoke anonymous access at the target",
+            )
+
+    def _is_exposed(self, version: Version, copy: Version, stores: WorkerClients) -> bool:
+        return (
+            not version.marker
+            and is_readable_without_key(stores.target, self.bucket, copy, by_id=False)
+            and not is_readable_without_key(stores.source, self.bucket, version, by_id=False)
+        )
 
     def remove(self, copies: Versions, stores: WorkerClients) -> None:
-        """Remove versions that exist only at the target. The oldest is removed first, so that no deleted object
-        reappears.
-
-        A version is kept if the earlier migration from the target to this cluster (a takeover or an import) cannot have
-        copied it, because the target then has the only copy.
-        """
+        """Remove versions of one key from the target. The oldest is removed first, so that no deleted object
+        reappears."""
 
         def attempt(copy: Version, _: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
-                if not copy.marker:
-                    if self.losses.may_include_version(self.bucket, copy.key, copy.modified_ms or 0):
-                        raise Refused(
-                            "OnlyCopy",
-                            "the takeover may not have copied this version; remove it manually if you do not need it",
-                        )
-                    self._prepare_version_removal(copy, stores)
                 self._delete(copy, stores)
                 self.report.count_deleted_copy()
 
@@ -111,7 +143,7 @@ class ObjectKeyExporter:
     def update_tags_and_lock(self, version: Version, copy: Version, stores: WorkerClients, *, tags: bool) -> None:
         """Update the retention and legal hold of a copy to match its original. With `tags`, also update its tags."""
         source, target = stores.source, stores.target
-        path, which = s3_path(self.bucket, copy.key), {"versionId": copy.version_id}
+        path = s3_path(self.bucket, copy.key)
 
         def attempt(_: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # the version was deleted after the listing
@@ -119,10 +151,10 @@ class ObjectKeyExporter:
 
         def change() -> None:
             other = None
-            if tags:
+            if tags and not self.features.why_no_tags(target):
                 other = fetch_tags_if_different(source, target, self.bucket, version, copy, versioned=self.versioned)
             if other is not None:
-                query = {"tagging": ""} | (which if self.versioned else {})
+                query = {"tagging": ""} | self._version_query(copy)
                 put_object_subresource(target, path, query, tagging_document(other), _NO_EVENT_HEADERS[self.kind])
             if (self.has_lock and self._update_object_lock(version, copy, stores)) or other is not None:
                 self.report.count_updated_tags_or_lock()
@@ -138,22 +170,13 @@ class ObjectKeyExporter:
         )
         if _round_lock_to_seconds(wanted) == _round_lock_to_seconds(current):
             return False
-        strengthen_object_lock(
-            target,
-            path,
-            which,
-            current,
-            Lock(wanted.retention, wanted.hold or _legal_hold_fallback_value(self.deletes)),
-            quiet,
-        )
+        hold = wanted.hold or (False if self.consent.bypasses_locks else None)  # None keeps the target's legal hold
+        strengthen_object_lock(target, path, which, current, Lock(wanted.retention, hold), quiet)
         current = fetch_active_lock(target, self.bucket, copy)
         if _round_lock_to_seconds(wanted) == _round_lock_to_seconds(current):
             return True
-        if not self.deletes:
-            raise Refused(
-                "ObjectLocked",
-                f"version {copy.version_id} has a stronger object lock at the target; pass --delete to weaken it",
-            )
+        if why := why_lock_stays(current, self.consent):
+            raise Refused("ObjectLocked", f"version {copy.version_id} has a stronger object lock at the target: {why}")
         document = write_retention(wanted.retention) if wanted.retention else xml.document("Retention", [])
         put_object_subresource(target, path, which | {"retention": ""}, document, quiet | {BYPASS: "true"})
         return True
@@ -169,11 +192,14 @@ class ObjectKeyExporter:
 
     def _relist_and_compare_key(self, key: str, stores: WorkerClients) -> KeyDifference:
         source = list_key_versions(stores.source, self.bucket, key, list_versions_with_tags)
-        listing = list_versions if self.kind == "plain" else list_versions_with_tags
-        target = list_key_versions(stores.target, self.bucket, key, listing) if self.versioned else ()
-        return compare_key_versions(
-            source, target, self.record.get_copies(self.bucket, key), self.kind, versioned=self.versioned
-        )
+        if self.placement == "replace" and self.kind == "plain":
+            target = tuple(filter(None, [head_version(stores.target, self.bucket, key)]))
+            target = tuple(replace(one, version_id=NULL) for one in target)
+        else:
+            listing = list_versions if self.kind == "plain" else list_versions_with_tags
+            target = list_key_versions(stores.target, self.bucket, key, listing)
+            target = correct_listed_versions(stores.target, self.bucket, target) if self.kind == "plain" else target
+        return compare_key_versions(source, target, self.record.get_copies(self.bucket, key), self.kind, self.placement)
 
     def _delete_to_reuse_version_id(
         self, version: Version, identity: CopyIdentity, before: Version, stores: WorkerClients
@@ -188,6 +214,7 @@ class ObjectKeyExporter:
             and not (version.marker or before.marker)
             and (is_other or self.kind != "trilith")
         ):
+            self._require_removable_lock(before, stores)
             return
         if not version.marker:
             path, which = s3_path(self.bucket, version.key), {"versionId": version.version_id}
@@ -196,10 +223,11 @@ class ObjectKeyExporter:
             self.encryption.choose_encryption_headers(
                 stores.target, {name.lower(): value for name, value in shown.items()}
             )
-        with suppress_refused("NoSuchKey", "NoSuchVersion"):
+        with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
             self._delete(before, stores)
 
-    def _send_version(self, version: Version, identity: CopyIdentity, stores: WorkerClients) -> None:
+    def _send_version(self, version: Version, identity: CopyIdentity, stores: WorkerClients) -> Version:
+        """Send one version, and return its copy."""
         original, headers = None, _NO_EVENT_HEADERS[self.kind]
         if self.kind == "trilith":
             original = OriginalAttributes(identity.version_id, identity.date_ms, version.etag)
@@ -217,7 +245,10 @@ class ObjectKeyExporter:
             has_acls=self.has_acls,
             has_lock=self.has_lock,
             kind=self.kind,
+            placement=self.placement,
+            features=self.features,
             encryption=self.encryption,
+            target_has_lock=self.target_has_lock,
             copy_id=identity.version_id,
         ).run()
         record_entries = [(copied.record_id, source_record_id(version))]
@@ -225,45 +256,32 @@ class ObjectKeyExporter:
             record_entries.append((lost_features_record_id(copied.record_id), "\n".join(copied.lost)))
         self.record.add(self.bucket, version.key, record_entries)
         self.report.count_copied_object(version.size, read_twice=False)
+        version_id, _, etag = copied.record_id.partition(" ")
+        return replace(version, version_id=version_id, etag=etag)
 
-    def _prepare_version_removal(self, copy: Version, stores: WorkerClients) -> None:
-        """Prepare a version at the target for removal, by lifting its legal hold.
-
-        Raises Refused (OnlyCopy) if the target may have the only copy of the version because no import can have copied
-        it, and Refused (ObjectLocked) if the hold cannot be lifted.
-        """
-        path, which = s3_path(self.bucket, copy.key), self._version_query(copy)
-        try:
-            shown = stores.target.call_for_headers("HEAD", path, query=which)
-        except Refused as error:
-            if error.code == "Http400":
-                raise Refused(
-                    "OnlyCopy",
-                    "this version is encrypted with a client's key (SSE-C), so no import has copied it to Trilith",
-                ) from error
-            raise
-        if self.kind == "minio" and shown.get(STORAGE_CLASS, "STANDARD") not in _LOCAL_CLASSES:
-            raise Refused(
-                "OnlyCopy", "this version is stored in a remote tier, so the takeover has not copied it to Trilith"
-            )
-        if lock_from_headers(shown).hold:
-            put_object_subresource(
-                stores.target,
-                path,
-                which | {"legal-hold": ""},
-                write_legal_hold(hold=False),
-                _NO_EVENT_HEADERS[self.kind],
-            )
+    def _require_removable_lock(self, copy: Version, stores: WorkerClients) -> Lock:
+        """Return the active lock of a version at the target. Raises Refused (ObjectLocked) if the lock must stay."""
+        lock = (
+            fetch_active_lock(stores.target, self.bucket, copy) if self.target_has_lock and not copy.marker else Lock()
+        )
+        if why := why_lock_stays(lock, self.consent):
+            raise Refused("ObjectLocked", why)
+        return lock
 
     def _delete(self, copy: Version, stores: WorkerClients) -> None:
-        path, quiet = s3_path(self.bucket, copy.key), _NO_EVENT_HEADERS[self.kind]
-        delete = partial(stores.target.call_for_headers, "DELETE", path, query=self._version_query(copy))
-        try:
-            delete(headers=quiet)
-        except Refused as error:
-            if not self.deletes or error.code not in ("AccessDenied", "InvalidRequest"):
-                raise
-            delete(headers=quiet | {BYPASS: "true"})  # some stores refuse this header in a bucket without object lock
+        """Delete a version at the target. Raises Refused (ObjectLocked) if it has a lock that must stay, and Refused
+        (OnlyCopy) if somebody has replaced it since the listing."""
+        path, which, quiet = s3_path(self.bucket, copy.key), self._version_query(copy), _NO_EVENT_HEADERS[self.kind]
+        if copy.version_id == NULL and not copy.marker and not self.consent.covers_foreign:
+            shown = head_version(stores.target, self.bucket, copy.key, which.get("versionId"))
+            if shown is not None and shown.etag != copy.etag:
+                raise Refused("OnlyCopy", "somebody has replaced the object during the export")
+        lock = self._require_removable_lock(copy, stores)
+        if lock.hold:
+            put_object_subresource(stores.target, path, which | {"legal-hold": ""}, write_legal_hold(hold=False), quiet)
+        # The last minute of a retention does not count as active, but the target still enforces it.
+        bypass = {BYPASS: "true"} if self.target_has_lock and self.consent.bypasses_locks else {}
+        stores.target.call_for_headers("DELETE", path, query=which, headers=quiet | bypass)
         record_id = copy_record_id(copy.version_id, copy.etag)
         if (source := self.record.get_copies(self.bucket, copy.key).get(record_id)) is not None:
             self.record.remove(self.bucket, copy.key, record_id, source)
@@ -271,8 +289,27 @@ class ObjectKeyExporter:
     def _version_query(self, copy: Version) -> dict[str, str]:
         """Return the query parameters that select a version at the target. They are empty for an unversioned generic S3
         store, which may not accept the id `null`."""
-        is_current = self.kind == "plain" and not self.versioned and copy.version_id == NULL
+        is_current = self.kind == "plain" and not self.target_is_versioned
         return {} if is_current else {"versionId": copy.version_id}
+
+
+def why_not_overwrite(
+    difference: KeyDifference, copied: Mapping[str, str], consent: Consent, provenance: Provenance
+) -> str:
+    """Return why the missing versions of a key must not replace the target's versions, or an empty string. `copied`
+    contains the key's entries in the export's record."""
+    is_own = all(provenance.had_version(consent.bucket, one, copied) for one in difference.overwritten)
+    why = consent.why_not_replace(is_own=is_own) if difference.replaced else ""
+    return why and f"the target has a different object with this key: {why}"
+
+
+def why_lock_stays(lock: Lock, consent: Consent) -> str:
+    """Return why an active lock at the target must not be lifted, or an empty string."""
+    if lock.retention and lock.retention.mode == "COMPLIANCE":
+        return "it has a compliance retention, which nobody can lift"
+    if (lock.retention or lock.hold) and not consent.bypasses_locks:
+        return f"it has a {'legal hold' if lock.hold else 'governance retention'}; pass --delete --bypass to lift it"
+    return ""
 
 
 def _minio_replication_headers(version: Version, identity: CopyIdentity, *, versioned: bool) -> dict[str, str]:
@@ -284,12 +321,6 @@ def _minio_replication_headers(version: Version, identity: CopyIdentity, *, vers
     if version.marker:
         return headers | {"x-minio-source-deletemarker": "true"}
     return headers | {"x-minio-source-etag": version.etag, "x-minio-replication-actual-object-size": str(version.size)}
-
-
-def _legal_hold_fallback_value(deletes: bool) -> bool | None:
-    """Return the `hold` value for `strengthen_object_lock`: False (lift the legal hold) with `deletes`, otherwise None
-    (keep it)."""
-    return False if deletes else None
 
 
 def _round_lock_to_seconds(lock: Lock) -> object:

@@ -113,11 +113,11 @@ def translate_identity_policy(text: str, versioned: Collection[str]) -> Translat
 def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> TranslatedPolicy:
     """Translate a bucket policy for MinIO, which applies it only to anonymous requests. `is_blocked` means that another
     bucket setting blocks anonymous access."""
-    document, statements, lost = _parse_bucket_policy(text, bucket), [], []
+    document, statements, lost = parse_bucket_policy(text, bucket), [], []
     for one in as_list(document["Statement"]):
         kinds, rest = _split_principal_type_condition(one)
         is_for_all = "NotPrincipal" in one if one["Effect"] == "Deny" else False
-        if (is_for_all or "*" in _principals(one)) and (kinds is None or "Anonymous" in kinds):
+        if (is_for_all or "*" in list_principals(one)) and (kinds is None or "Anonymous" in kinds):
             statements += [] if is_blocked else [rest]
         elif one["Effect"] == "Allow":
             lost.append(
@@ -131,11 +131,11 @@ def translate_bucket_policy(text: str, bucket: str, *, is_versioned: bool, is_bl
 def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Collection[str]) -> TranslatedPolicy:
     """Return the Deny statements of a bucket policy that may apply to `user`, translated into statements for that
     user's own policy."""
-    document, statements = _parse_bucket_policy(text, bucket), []
+    document, statements = parse_bucket_policy(text, bucket), []
     for one in as_list(document["Statement"]):
         kinds, rest = _split_principal_type_condition(one)
-        names = [name.rpartition("/")[2] if "/" in name else "*" for name in _principals(one)]
-        is_spared = any(name.endswith(f":user/{user}") for name in _principals(one, "NotPrincipal"))
+        names = [name.rpartition("/")[2] if "/" in name else "*" for name in list_principals(one)]
+        is_spared = any(name.endswith(f":user/{user}") for name in list_principals(one, "NotPrincipal"))
         applies = "*" in names or user in names or ("NotPrincipal" in one and not is_spared)
         if one["Effect"] == "Deny" and applies and kinds != ["Anonymous"]:
             statements.append({name: value for name, value in rest.items() if name != "Sid"})
@@ -144,18 +144,20 @@ def translate_denials_for_user(user: str, text: str, bucket: str, versioned: Col
 
 def bucket_policy_denies_users(text: str, bucket: str) -> bool:
     """Return whether a bucket policy has a Deny that is not limited to anonymous requests."""
-    statements = as_list(_parse_bucket_policy(text, bucket)["Statement"])
+    statements = as_list(parse_bucket_policy(text, bucket)["Statement"])
     return any(
         one["Effect"] == "Deny" and _split_principal_type_condition(one)[0] != ["Anonymous"] for one in statements
     )
 
 
-def _parse_bucket_policy(text: str, bucket: str) -> Json:
+def parse_bucket_policy(text: str, bucket: str) -> Json:
+    """Return a bucket policy as a plain IAM document. Raises Refused (MalformedPolicy) if it is invalid."""
     policy: Json = json.loads(parse(text, "bucket", bucket).translation or text)
     return policy
 
 
-def _principals(statement: Json, element: str = "Principal") -> list[str]:
+def list_principals(statement: Json, element: str = "Principal") -> list[str]:
+    """Return the names in a statement's `Principal`, or in another `element` of the same form."""
     given = statement.get(element, {})
     return [given] if isinstance(given, str) else [name for names in given.values() for name in as_list(names)]
 

@@ -1,271 +1,501 @@
-"""Copies the settings of a bucket from this cluster to the target. Unlike an import, an export overwrites the target's
-existing values."""
+"""Copies the settings of a bucket from this cluster to the target.
+
+A setting that is absent at the target is added. Any other change needs the owner's `Consent`. While the target's bucket
+has objects that this cluster does not have, the export neither opens the bucket nor sets lifecycle rules on it.
+"""
 
 import contextlib
 import json
 from collections import Counter
-from collections.abc import Callable, Iterator
-from typing import override
+from collections.abc import Iterator
+from typing import NamedTuple
 
-from api.client.s3 import S3Client, guess_root_element, s3_path
-from api.client.s3_writes import put_object_subresource, why_original_headers_unsupported
-from api.core.access.policies.minio import as_list
-from api.migration.exporting.encryption import key_name_from_arn
-from api.migration.exporting.policies import (
-    bucket_policy_denies_users,
-    make_policy_document,
-    normalize_policy,
-    translate_bucket_policy,
-)
-from api.migration.exporting.stores import TargetClient
-from api.migration.importing.behaviour import OPEN_CORS
-from api.migration.importing.record import ImportRecord
-from api.migration.importing.settings import SettingsCopier, get_versioning, normalize_setting
+from api.client.http import http_status_of
+from api.client.s3 import S3Client, s3_path, server_reason_of
+from api.core.access.policies.minio_imports import import_bucket_policy
+from api.migration.exporting.exposure import list_statements, may_grant_anonymous_access
+from api.migration.exporting.features import get_target_versioning
+from api.migration.exporting.options import Consent
+from api.migration.exporting.policies import normalize_policy
+from api.migration.exporting.provenance import Provenance
+from api.migration.exporting.results import ExportReport, Plan
+from api.migration.exporting.stores import TargetClient, reword_message_for_export
+from api.migration.exporting.wanted_settings import MINIO_SETTINGS, WantedSettings, only_denials, walk_xml_nodes
+from api.migration.importing.inventory_configurations import copy_inventories
+from api.migration.importing.record import CopiedSetting
+from api.migration.importing.settings import Versioning, normalize_setting, set_versioning
 from api.migration.importing.source_settings import (
     LOCK,
     OWNERSHIP,
     PUBLIC_ACCESS_BLOCK,
     SETTINGS,
-    SourceSettings,
+    Grant,
     has_setting_value,
+    read_acl,
     read_quota,
-    read_settings,
 )
 from api.protocols.s3.formats.locks import write_configuration
 from api.protocols.s3.protocol import xml
-from cluster.errors import Refused
+from api.steward.replication.feature_trials import is_unsupported_feature_error
+from cluster.errors import Corrupt, Refused
 from metaraft.protocol.locks import BucketLock
 
-_MINIO_SETTINGS = ("tagging", "lifecycle", "encryption", LOCK, "notification", "policy")
-"""The bucket settings that MinIO supports."""
-
-_REMOVABLE = ("tagging", "cors", "lifecycle", "encryption", "notification", "website", "policy")
+_REMOVABLE = (
+    *(OWNERSHIP, PUBLIC_ACCESS_BLOCK, "tagging", "cors", "lifecycle"),
+    *("encryption", "notification", "website", "policy"),
+)
 
 _LIFECYCLE_RESTRICTIONS = ("Prefix", "Key", "ObjectSizeGreaterThan", "ObjectSizeLessThan", "NewerNoncurrentVersions")
 """The elements that restrict a lifecycle rule. If the target drops one of them, the rule deletes more."""
 
+_BLOCK_FLAGS = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 
-class BucketSettingsExporter(SettingsCopier):
-    """Exports the settings of one bucket. With `deletes`, it also removes the target's settings that this cluster does
-    not have."""
+_LOCK_WITHOUT_DEFAULT_RETENTION = write_configuration(BucketLock())
+
+
+class _Change(NamedTuple):
+    """A difference in one setting. An empty `document` removes the setting. `refusal` is the reason why the change is
+    not allowed, if it is not."""
+
+    document: bytes
+    weakens: bool = False
+    refusal: str = ""
+
+
+class BucketSettingsExporter:
+    """Brings the settings of one bucket at the target to the `wanted` values, as far as `consent` allows."""
 
     def __init__(
         self,
-        source: S3Client,
         target: TargetClient,
-        record: ImportRecord,
-        bucket: str,
-        *,
-        is_minio: bool,
-        deletes: bool,
+        wanted: WantedSettings,
+        provenance: Provenance,
+        consent: Consent,
+        report: ExportReport,
     ) -> None:
-        """Read the bucket's settings from this cluster. Raises the errors of this cluster if that fails."""
-        super().__init__(source, target, record)
-        self._admin, self._bucket, self._is_minio, self._deletes = target, bucket, is_minio, deletes
-        self._wanted = read_settings(source, bucket)
-        self.has_lock = LOCK in self._wanted.documents
-        """Whether the bucket has object lock in this cluster."""
-        if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (PUBLIC_ACCESS_BLOCK, "requestPayment")}:
-            # Do not export the bucket policy, because a setting that could not be read may be the one that blocks
-            # public access.
-            self._wanted.documents.pop("policy", None)
-        policy = self._wanted.documents.get("policy", b"").decode()
-        self.denies_users = bool(policy) and bucket_policy_denies_users(policy, bucket)
-        """Whether the bucket policy has a Deny that applies to users, and not only to anonymous requests."""
-        if is_minio:
-            self._adapt_settings_to_minio()
-        self.left_out = self._wanted.left_out
-        """A report line for each setting, or part of a setting, that the target does not support."""
-
-    def target_only_settings(self) -> list[str]:
-        """Return the S3 query parameter (such as `cors`) of each setting that exists only at the target."""
-        names = (name for name in _REMOVABLE if name in _MINIO_SETTINGS or not self._is_minio)
-        return [
+        self._target, self._wanted, self._provenance, self._consent = target, wanted, provenance, consent
+        self._bucket, self._path, self._report = consent.bucket, s3_path(consent.bucket), report
+        self._record, self._store = provenance.record, wanted.store
+        self._paused_lock = b""
+        self._documents: dict[str, bytes] = {}  # the target's settings, as far as they have been read
+        self._names = [
             name
-            for name in names
-            if self._is_setting_unset_in_cluster(name) and self._current_setting_value(self._bucket, name)
+            for name, setting in SETTINGS.items()
+            if (name in wanted.documents or name in (*_REMOVABLE, LOCK))
+            and (name in MINIO_SETTINGS or self._store != "minio")
+            and setting.title not in wanted.unreadable
         ]
 
-    def revoke_public_access(self) -> None:
-        """Revoke public access to the target's bucket, unless this cluster grants the same access.
+    # ---- the plan
 
-        The Deny statements of the target's policy are kept until the policy is replaced. Lifecycle rules and quotas
-        that could interfere with the copies are removed too.
-        """
-        bucket, path = self._bucket, s3_path(self._bucket)
-        with contextlib.suppress(ValueError, LookupError, TypeError):  # the bucket has no policy
-            policy = json.loads(self._fetch_target_document(bucket, "policy"))
-            denials = [one for one in as_list(policy["Statement"]) if one["Effect"] == "Deny"]
-            if not self._setting_matches_cluster("policy") and denials != as_list(policy["Statement"]):
-                if denials:
-                    put_object_subresource(
-                        self._target, path, {"policy": ""}, json.dumps(policy | {"Statement": denials}).encode()
-                    )
-                else:
-                    self._remove_target_setting("policy")
-        if not self._is_minio and self._wanted.acl is not None and not self._wanted.acl.grants:
-            with contextlib.suppress(Refused):  # not every store has ACLs; `copy` reports an ACL that stays public
-                if b"/groups/global/" in self._fetch_target_document(bucket, "acl"):
-                    self._target.call("PUT", path, query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
-        if (
-            "lifecycle" in self._wanted.documents
-            and self._current_setting_value(bucket, "lifecycle")
-            and not self._setting_matches_cluster("lifecycle")
-        ):
-            self._remove_target_setting("lifecycle")
-        for name in self.target_only_settings() if self._deletes else ():
-            self._remove_target_setting(name)
-        if self._wanted.quota_bytes or self._deletes:
-            self._copy_quota(bucket, self._wanted.quota_bytes)
+    def add_to_plan(self, plan: Plan, *, sends_objects: bool) -> None:
+        """Add the changes to the settings of an existing bucket to a plan."""
+        for name in self._names:
+            change, label = self._decide(name), self._label(name)
+            if change is None:
+                continue
+            if not change.document:
+                is_kept = bool(change.refusal) and self._consent.options.deletes
+                (plan.kept if is_kept else plan.surplus).add(label, change.refusal or "not in this cluster")
+            elif change.refusal:
+                plan.left_out.append(f"{self._bucket}: {SETTINGS[name].title}: {change.refusal}")
+            else:
+                plan.changed.append(label)
+            if change.weakens and not change.refusal:
+                plan.weakened[label] = "is replaced" if change.document else "is removed"
+        if sends_objects and self._wanted.has_lock and self.has_default_retention and not self._why_not_pause():
+            plan.weakened.setdefault(self._label(LOCK), "its default retention is paused while objects are copied")
+        if not self._why_quota_stays() and (current := self._read_quota()) != self._wanted.quota_bytes and current:
+            plan.changed.append(f"the quota of {self._bucket}")
+        if not self.why_not_suspend_versioning() and self._wanted.versioning != "Enabled":
+            self.add_suspension_to_plan(plan, "is suspended")
 
-    def enable_object_lock_at_target(self) -> bool:
-        """Enable object lock at the target if this cluster's bucket has it. Return whether both buckets now have object
-        lock."""
-        if self.has_lock and not self._current_setting_value(self._bucket, LOCK):
-            with contextlib.suppress(Refused):  # `copy` later reports that the target refused object lock
-                self.pause_default_retention(always=True)
-        return self.has_lock and bool(self._current_setting_value(self._bucket, LOCK))
+    def add_suspension_to_plan(self, plan: Plan, how: str) -> None:
+        """Add the suspension of versioning to a plan, if the owner of the target has enabled versioning."""
+        is_provisional = self._provenance.is_provisional(self._bucket, "versioning", "Enabled")
+        if get_target_versioning(self._target, self._bucket) == "Enabled" and not is_provisional:
+            plan.weakened.setdefault(self._label("versioning"), how)
 
-    def pause_default_retention(self, *, always: bool = False) -> None:
-        """Remove the target's default retention, so that it does not apply to the copies. `copy` later sets this
-        cluster's default retention."""
-        if always or (self.has_lock and self.has_default_retention(self._bucket)):
-            put_object_subresource(self._target, s3_path(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
+    # ---- before the objects are sent
 
-    def _adapt_settings_to_minio(self) -> None:
-        documents, left_out = self._wanted.documents, self._wanted.left_out
-        is_blocked = "RestrictPublicBuckets" in normalize_setting(
-            PUBLIC_ACCESS_BLOCK, documents.get(PUBLIC_ACCESS_BLOCK, b"")
-        )
-        is_blocked |= b">Requester<" in documents.get("requestPayment", b"")
-        for name in [name for name in documents if name not in _MINIO_SETTINGS]:
-            document = documents.pop(name)
-            is_idle = (
-                name in (PUBLIC_ACCESS_BLOCK, OWNERSHIP) or normalize_setting(name, document) == SETTINGS[name].default
-            )
-            if not is_idle and normalize_setting(name, document) != normalize_setting(name, OPEN_CORS):
-                left_out.append(f"{SETTINGS[name].title}: MinIO does not support this setting")
-        if self._wanted.acl is not None and self._wanted.acl.grants:
-            left_out.append("its access control list: MinIO does not support this setting")
-        self._wanted.acl = None
-        if "policy" in documents:
-            is_versioned, text = bool(get_versioning(self._source, self._bucket)), documents.pop("policy").decode()
-            found = translate_bucket_policy(text, self._bucket, is_versioned=is_versioned, is_blocked=is_blocked)
-            left_out += (f"in the policy: {what}" for what in found.lost)
-            if found.statements:
-                documents["policy"] = json.dumps(make_policy_document(found.statements)).encode()
-        for arn in _element_texts(documents.get("encryption", b""), "KMSMasterKeyID"):
-            documents["encryption"] = documents["encryption"].replace(arn.encode(), key_name_from_arn(arn).encode())
+    def record_defaults_of_new_bucket(self) -> None:
+        """Record the settings of a bucket that the export has just created, so that it may replace them."""
+        for name in (OWNERSHIP, PUBLIC_ACCESS_BLOCK, "encryption"):
+            with contextlib.suppress(Refused):
+                if name in self._names and (value := normalize_setting(name, self._fetch(name))):
+                    self._provenance.record_provisional(self._bucket, name, value)
+        if get_target_versioning(self._target, self._bucket) == "Enabled":
+            self._provenance.record_provisional(self._bucket, "versioning", "Enabled")
 
-    def _is_setting_unset_in_cluster(self, name: str) -> bool:
-        return name not in self._wanted.documents and SETTINGS[name].title not in self._wanted.unreadable
+    def revoke_grants(self, *, also_wanted: bool = False) -> None:
+        """Revoke the grants of the target's bucket that this cluster does not have, or with `also_wanted` all grants.
+        Only settings that the export may replace are changed. Deny statements stay until the policy is replaced."""
+        for name, current, may_change in self._list_granting_settings(also_wanted=also_wanted):
+            if may_change and name == "acl":
+                self._target.call("PUT", self._path, query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
+            elif may_change and (rest := only_denials(current) if name == "policy" else b"") != current:
+                self._write(name, rest)
 
-    def _remove_target_setting(self, name: str) -> None:
-        path = s3_path(self._bucket)
-        if name == "notification":
-            put_object_subresource(self._target, path, {name: ""}, xml.document("NotificationConfiguration", []))
-        else:
-            self._target.call("DELETE", path, query={name: ""}).body()
-        self._record.set_setting(self._bucket, name, None)
+    def find_unchangeable_grants(self) -> list[str]:
+        """Return the titles of the settings that open the target's bucket, differ from this cluster's, and must not be
+        changed."""
+        return [
+            SETTINGS[name].title if name in SETTINGS else "the access control list"
+            for name, current, may_change in self._list_granting_settings(also_wanted=False)
+            if not may_change and self._opens_bucket(name, current)
+        ]
 
-    def _setting_matches_cluster(self, name: str) -> bool:
-        """Return whether a setting has the same value at the target as in this cluster."""
-        wanted, current = self._wanted.documents.get(name, b""), self._fetch_target_document(self._bucket, name)
-        with contextlib.suppress(ValueError):
-            if name == "policy" and normalize_policy(json.loads(wanted)) == normalize_policy(json.loads(current)):
-                return True
-        return self._is_setting_up_to_date(
-            self._bucket, name, normalize_setting(name, wanted), normalize_setting(name, current)
-        )
+    def is_open(self) -> bool:
+        """Return whether a setting of the target's bucket grants anonymous access."""
+        return any(self._opens_bucket(name, one) for name, one, _ in self._list_granting_settings(also_wanted=True))
 
-    @override
-    def _read_source_settings(self, bucket: str) -> SourceSettings:
-        return self._wanted
+    def _list_granting_settings(self, *, also_wanted: bool) -> Iterator[tuple[str, bytes, bool]]:
+        """Yield the name and the document of each setting at the target that can grant access, and whether the export
+        may replace it. Without `also_wanted`, the settings that have this cluster's value are skipped."""
+        for name in ("policy", "website") if self._store == "plain" else ("policy",):
+            if (current := self._fetch(name)) and (also_wanted or not self._matches(name, current)):
+                yield name, current, not self._consent.why_not_replace(is_own=self._is_own(name, current))
+        if (grants := self._read_public_acl_grants()) and (also_wanted or grants != self._wanted.acl_grants):
+            is_own = grants == self._wanted.acl_grants or self._provenance.had_setting(self._bucket, "acl", str(grants))
+            yield "acl", b"", not self._consent.why_not_replace(is_own=is_own)
 
-    @override
-    def _fetch_target_document(self, bucket: str, name: str) -> bytes:
-        """Return the document of a setting at the target, or empty bytes if it is not set. For an unset setting, some
-        stores respond with an empty document or with a listing."""
-        document = super()._fetch_target_document(bucket, name)
-        return document if has_setting_value(document) else b""
+    def _opens_bucket(self, name: str, current: bytes) -> bool:
+        return name != "policy" or (may_grant_anonymous_access(current) and not self._restricts_public_policy())
 
-    @override
-    def _may_overwrite_setting(self, bucket: str, name: str, current: str) -> bool:
-        return True
+    def remove_obstacles(self) -> None:
+        """Change the settings that could interfere with the copies: outdated lifecycle rules, notification rules and
+        default encryption, and the quota. `apply` later reports a setting that the target refuses to change."""
+        for name in ("lifecycle", "notification", "encryption"):
+            with contextlib.suppress(Refused):
+                change = self._decide(name) if name in self._names else None
+                if change and not change.refusal and (name == "lifecycle" or not change.document) and self._fetch(name):
+                    self._apply_change(name, change._replace(document=b""))
+        self._apply_quota()
 
-    @override
-    def _store_setting(
-        self,
-        bucket: str,
-        name: str,
-        document: bytes,
-        found: SourceSettings,
-        find_non_imported_key: Callable[[], str | None],
-    ) -> str:
-        """Store a setting at the target, and return why it was not fully applied, or an empty string.
-
-        The setting is read back, because a store may silently drop elements that it does not support.
-        """
-        if normalize_setting(name, document) == SETTINGS[name].default and not self._current_setting_value(
-            bucket, name
-        ):
+    def why_not_suspend_versioning(self) -> str:
+        """Return why versioning must stay enabled at the target, or an empty string."""
+        if self._provenance.is_provisional(self._bucket, "versioning", "Enabled"):
             return ""
-        if name == "policy" and self._setting_matches_cluster(name):
+        is_own = self._provenance.had_setting(self._bucket, "versioning", "Enabled")
+        return self._consent.why_not_weaken(self._label("versioning"), is_own=is_own)
+
+    def set_versioning(self, state: Versioning, *, is_temporary: bool = False) -> bool:
+        """Enable or suspend versioning at the target, and return whether the target then has that state. Before a
+        suspension, the caller checks `why_not_suspend_versioning`."""
+        bucket, current = self._bucket, get_target_versioning(self._target, self._bucket)
+        weakens = current == "Enabled" != state and not self._provenance.is_provisional(bucket, "versioning", current)
+        if state == "Enabled" and self._wanted.versioning == "Enabled":
+            self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
+        elif state == "Enabled" != current:
+            self._provenance.record_provisional(bucket, "versioning", state)
+        # Enabling versioning again also clears MinIO's list of unversioned prefixes.
+        if state != current or (state == "Enabled" and is_temporary and self._store == "minio"):
+            try:
+                set_versioning(self._target, bucket, state)
+            except Refused as error:
+                if not is_unsupported_feature_error(error) and error.code != "InvalidBucketState":
+                    raise
+            current = get_target_versioning(self._target, bucket)
+        if weakens and current == state:
+            self._report.weakened[self._label("versioning")] = "was suspended" + " temporarily" * is_temporary
+            if not is_temporary:
+                self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
+        return current == state
+
+    @property
+    def has_lock(self) -> bool:
+        """Whether the target's bucket has object lock."""
+        return b"Enabled" in self._fetch(LOCK)
+
+    @property
+    def has_default_retention(self) -> bool:
+        """Whether the target's bucket has a default retention."""
+        return _has_default_retention(self._fetch(LOCK))
+
+    def enable_object_lock(self) -> None:
+        """Enable object lock at the target if this cluster's bucket has it. `apply` later reports a refusal."""
+        if self._wanted.has_lock and not self.has_lock and not self._consent.registered_as:
+            with contextlib.suppress(Refused):
+                self._write(LOCK, _LOCK_WITHOUT_DEFAULT_RETENTION)
+
+    def pause_default_retention(self) -> None:
+        """Remove the target's default retention if the owner has agreed, so that it does not apply to the copies.
+        After an interruption, the next export sets this cluster's default retention."""
+        if self._wanted.has_lock and self.has_default_retention and not self._why_not_pause():
+            self._paused_lock = self._fetch(LOCK)
+            self._write(LOCK, _LOCK_WITHOUT_DEFAULT_RETENTION)
+            self._report.weakened[self._label(LOCK)] = "its default retention was paused while objects were copied"
+
+    def resume_default_retention(self) -> bool:
+        """Undo `pause_default_retention`, and return whether the default retention was paused."""
+        if self._paused_lock:
+            self._write(LOCK, self._paused_lock)
+        return bool(self._paused_lock)
+
+    def _why_not_pause(self) -> str:
+        return self._consent.why_not_weaken(self._label(LOCK), is_own=self._is_own(LOCK, self._fetch(LOCK)))
+
+    # ---- after the objects are sent
+
+    def apply(self, foreign_key: str | None) -> Iterator[str]:
+        """Copy all settings, and yield a report line for each setting that then differs.
+
+        `foreign_key` is a key under which the target serves or keeps content that this cluster does not.
+        """
+        self._documents.clear()  # somebody may have changed the settings while the objects were copied
+        for name in self._names:
+            try:
+                why = self._apply_setting(name, foreign_key)
+            except Refused as error:
+                why = server_reason_of(error)
+            if why:
+                yield f"{self._bucket}: {SETTINGS[name].title}: {why}"
+        if why := self._apply_acl(foreign_key):
+            yield f"{self._bucket}: its access control list: {why}"
+        if why := self._apply_quota():
+            yield f"{self._bucket}: the quota: {why}"
+
+    def copy_inventory_configurations(self) -> Iterator[str]:
+        """Copy the inventory configurations, and yield a report line for each that differs. They refer to other
+        buckets, which must exist first."""
+        if self._wanted.inventories:
+            lines = copy_inventories(self._target, self._record, self._bucket, self._wanted.inventories)
+            yield from map(reword_message_for_export, lines)
+
+    def _apply_setting(self, name: str, foreign_key: str | None) -> str:
+        """Copy one setting. Return why it then differs, or an empty string."""
+        wanted = self._wanted.documents.get(name, b"")
+        if (change := self._decide(name)) is not None:
+            if change.refusal:
+                what = "the target keeps a different value" if wanted else "this setting exists only at the target"
+                return f"{what}: {change.refusal}"
+            if why := self._why_unsafe(name, change, foreign_key):
+                return why
+            self._apply_change(name, change)
+        current = self._fetch(name)
+        if self._matches(name, current) and current:
+            self._record_value(name, wanted, current)
+        elif current and name in (PUBLIC_ACCESS_BLOCK, "encryption"):
+            self._provenance.record_remaining_default(self._bucket, name, normalize_setting(name, current))
+            self._report.add_note(f"{self._bucket}: {SETTINGS[name].title}: the target keeps its stricter value")
+        elif current and not wanted:
+            return "this setting exists only at the target, which does not remove it"
+        if name == "policy":
+            return "the target has not kept it" if wanted and not current else ""
+        if _is_idle(name, wanted):
             return ""
-        if (why := super()._store_setting(bucket, name, document, found, find_non_imported_key)) or name == "policy":
-            return why
-        dropped = sorted(
-            _count_elements_with_values(document)
-            - _count_elements_with_values(self._fetch_target_document(bucket, name))
-        )
+        # A store may silently drop the elements that it does not support.
+        dropped = sorted(_count_elements_with_values(wanted) - _count_elements_with_values(current))
         if name == "lifecycle" and (limits := [one for one in dropped if one in _LIFECYCLE_RESTRICTIONS]):
-            self._remove_target_setting(name)
+            self._write(name, b"")
             return (
                 f"the rules were not set, because the target ignores {', '.join(limits)} and would delete more than "
                 "intended"
             )
         return f"the target ignores these elements: {', '.join(dropped)}" if dropped else ""
 
-    @override
-    def _remove_copied_setting(self, bucket: str, name: str) -> str:
-        """Return a report line if the setting exists only at the target. Nothing is deleted, because
-        `revoke_public_access` has already removed what may be removed."""
-        is_known = name in _MINIO_SETTINGS or (name in _REMOVABLE and not self._is_minio)
-        if not is_known or not self._current_setting_value(bucket, name):
+    def _why_unsafe(self, name: str, change: _Change, foreign_key: str | None) -> str:
+        """Return how a change would affect objects that this cluster does not have, or an empty string."""
+        unblocks = name in (PUBLIC_ACCESS_BLOCK, OWNERSHIP) and change.weakens
+        policy = self._fetch("policy") if unblocks else b""
+        if may_grant_anonymous_access(policy) and not self._matches("policy", policy):
+            return "it would enable a public policy that this cluster does not have"
+        if foreign_key is None:
             return ""
-        return "this setting exists only at the target" + ("; pass --delete to remove it" if name in _REMOVABLE else "")
+        if name == "lifecycle" and change.document:
+            return f"the rules could delete objects that this cluster does not have, such as {foreign_key!r}"
+        opens = name == "policy" and may_grant_anonymous_access(change.document)
+        opens |= name == "website" and self._store == "plain" and bool(change.document)
+        return _exposure_reason(foreign_key) if opens or unblocks else ""
 
-    @override
-    def _describe_leftover_setting(self, bucket: str, name: str) -> str:
-        return self._remove_copied_setting(bucket, name)
+    def _decide(self, name: str) -> _Change | None:
+        """Compare one setting in both stores. Return None if it needs no change."""
+        wanted, current = self._wanted.documents.get(name, b""), self._fetch(name)
+        if self._matches(name, current) or (not current and _is_idle(name, wanted)):
+            return None
+        if name == LOCK and not wanted:
+            return _Change(b"", refusal="object lock cannot be turned off")
+        value, consent = normalize_setting(name, current), self._consent
+        is_unset = not current or (name == LOCK and not _has_default_retention(current))
+        if is_unset or (name == "requestPayment" and _is_idle(name, current)):
+            return _Change(wanted, refusal=consent.why_not_replace(is_own=True))
+        weakens, is_own = _weakens(name, current, wanted), self._is_own(name, current)
+        if self._provenance.is_provisional(self._bucket, name, value):
+            change = _Change(wanted)
+        elif weakens:
+            change = _Change(wanted, weakens, consent.why_not_weaken(self._label(name), is_own=is_own))
+        else:
+            why_not = consent.why_not_replace if wanted else consent.why_not_remove
+            change = _Change(wanted, refusal=why_not(is_own=is_own))
+        if not (change.refusal or self._provenance.is_store_default(self._bucket, name, value)):
+            return change
+        # Amazon S3 gives each bucket these two protections. They stay unless they prevent this cluster's settings.
+        if name == "encryption" and not wanted and b">AES256<" in current:
+            return None
+        if name == PUBLIC_ACCESS_BLOCK and not (weakens and self._wanted.opens_bucket):
+            flags = {*value.split(), *normalize_setting(name, wanted).split()}
+            both = [xml.element(flag, str(flag in flags).lower()) for flag in _BLOCK_FLAGS]
+            document = xml.document("PublicAccessBlockConfiguration", both)
+            return None if flags == {*value.split()} else _Change(document, False, consent.why_not_replace(is_own=True))
+        return change
 
-    @override
-    def _copy_quota(self, bucket: str, bytes_max: int) -> str:
-        if not self._is_minio and why_original_headers_unsupported(self._target, bucket):
-            return "quotas cannot be set through the S3 API" if bytes_max else ""
+    def _apply_change(self, name: str, change: _Change) -> None:
+        self._write(name, change.document)
+        if change.weakens:
+            self._report.weakened[self._label(name)] = "was replaced" if change.document else "was removed"
+
+    def _apply_acl(self, foreign_key: str | None) -> str:
+        """Copy the bucket's ACL grants to groups. Return why they were not copied, or an empty string."""
+        grants = self._wanted.acl_grants
+        if not grants:
+            return ""
+        if self._read_public_acl_grants() != grants:
+            if foreign_key is not None:
+                return _exposure_reason(foreign_key)
+            if not self._matches("policy", self._fetch("policy")):
+                return "the policy may limit these grants, and differs at the target"
+            try:
+                acl = read_acl(self._target, self._path, {})
+                if why := self._consent.why_not_replace(is_own=not acl.grants):
+                    return why
+                headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
+                for uri, permission in grants:
+                    name = f"x-amz-grant-{permission.lower().replace('_', '-')}"
+                    headers[name] = ", ".join(filter(None, (headers.get(name), f'uri="{uri}"')))
+                self._target.call("PUT", self._path, query={"acl": ""}, headers=headers).body()
+            except Refused as error:
+                return server_reason_of(error)
+        self._record.set_setting(self._bucket, "acl", CopiedSetting(str(grants), str(grants)))
+        return "" if self._read_public_acl_grants() == grants else "the target ignores the grants"
+
+    def _apply_quota(self) -> str:
+        """Copy the bucket's quota in bytes. Return why it then differs, or an empty string."""
+        wanted = self._wanted.quota_bytes
+        if "the quota" in self._wanted.unreadable:
+            return ""
+        if self._store == "plain":
+            return "quotas cannot be set through the S3 API" if wanted else ""
         try:
-            if (current := read_quota(self._target, bucket)) != bytes_max and (bytes_max or self._deletes):
-                quota = {"quota": bytes_max, "size": bytes_max, "quotatype": "hard"}
-                self._admin.call_admin("PUT set-bucket-quota", json.dumps(quota).encode(), bucket=bucket)
-            elif current != bytes_max:
-                return f"the target has a quota of {current:,} bytes; pass --delete to remove it"
+            if (current := self._read_quota()) != wanted:
+                if why := self._why_quota_stays():
+                    return f"the target keeps its quota of {current:,} bytes: {why}"
+                quota = {"quota": wanted, "size": wanted, "quotatype": "hard"}
+                self._target.call_admin("PUT set-bucket-quota", json.dumps(quota).encode(), bucket=self._bucket)
         except Refused as error:
             return error.message
+        self._record.set_setting(self._bucket, "quota", CopiedSetting(str(wanted), str(wanted)) if wanted else None)
         return ""
 
+    def _why_quota_stays(self) -> str:
+        current = self._read_quota()
+        is_own = not current or self._provenance.had_setting(self._bucket, "quota", str(current))
+        why_not = self._consent.why_not_replace if self._wanted.quota_bytes else self._consent.why_not_remove
+        return why_not(is_own=is_own)
 
-def _walk_xml_nodes(document: bytes) -> Iterator[xml.Node]:
-    with contextlib.suppress(Refused):
-        waiting = [xml.parse(document, guess_root_element(document))]
-        while waiting:
-            yield (node := waiting.pop())
-            waiting += node.children
+    # ---- single requests
+
+    def _label(self, name: str) -> str:
+        return f"{SETTINGS[name].title if name in SETTINGS else name} of {self._bucket}"
+
+    def _fetch(self, name: str) -> bytes:
+        if name not in self._documents:
+            self._documents[name] = fetch_target_setting(self._target, self._bucket, name)
+        return self._documents[name]
+
+    def _read_quota(self) -> int:
+        with contextlib.suppress(Refused):  # the access key may not be allowed to call the admin API
+            return 0 if self._store == "plain" else read_quota(self._target, self._bucket)
+        return 0
+
+    def _read_public_acl_grants(self) -> list[Grant]:
+        return [] if self._store == "minio" else read_public_acl_grants(self._target, self._bucket)
+
+    def _restricts_public_policy(self) -> bool:
+        """Return whether the target is known to ignore a public policy, because of the public access block."""
+        block = self._fetch(PUBLIC_ACCESS_BLOCK) if self._store == "trilith" else b""
+        return "RestrictPublicBuckets" in normalize_setting(PUBLIC_ACCESS_BLOCK, block)
+
+    def _matches(self, name: str, current: bytes) -> bool:
+        """Return whether the target's document `current` has the wanted value. A store may reformat a document."""
+        wanted = self._wanted.documents.get(name, b"")
+        with contextlib.suppress(ValueError):
+            if name == "policy" and normalize_policy(json.loads(wanted)) == normalize_policy(json.loads(current)):
+                return True
+        entry = CopiedSetting(normalize_setting(name, wanted), normalize_setting(name, current))
+        return entry.source == entry.copy or (bool(current) and self._record.get_setting(self._bucket, name) == entry)
+
+    def _is_own(self, name: str, current: bytes) -> bool:
+        is_translated = name == "policy" and self._store == "minio"
+        imported = normalize_setting(name, import_bucket_policy(current, self._bucket)[0]) if is_translated else None
+        is_equal = self._matches(name, current)
+        return is_equal or self._provenance.had_setting(self._bucket, name, normalize_setting(name, current), imported)
+
+    def _write(self, name: str, document: bytes) -> None:
+        """Store a setting at the target, or remove it if `document` is empty."""
+        self._documents.pop(name, None)
+        if document:
+            self._target.send_bytes("PUT", self._path, document, {name: ""}).body()
+            self._record_value(name, document, document)  # a policy may deny reading the setting back
+            self._record_value(name, document, self._fetch(name))
+            return
+        if name == "notification":
+            self._target.send_bytes("PUT", self._path, xml.document("NotificationConfiguration", []), {name: ""}).body()
+        else:
+            self._target.call("DELETE", self._path, query={name: ""}).body()
+        self._record.set_setting(self._bucket, name, CopiedSetting("removed", ""))
+
+    def _record_value(self, name: str, sent: bytes, stored: bytes) -> None:
+        entry = CopiedSetting(normalize_setting(name, sent), normalize_setting(name, stored))
+        self._record.set_setting(self._bucket, name, entry)
 
 
-def _element_texts(document: bytes, name: str) -> list[str]:
-    return [node.text for node in _walk_xml_nodes(document) if node.name == name]
+def fetch_target_setting(target: S3Client, bucket: str, name: str) -> bytes:
+    """Return the document of a setting at the target, or empty bytes if it is not set. Raises Refused if access is
+    denied. For an unset setting, some stores respond with an empty document or with a listing."""
+    try:
+        document = target.call("GET", s3_path(bucket), query={name: ""}).body()
+    except Refused as error:
+        if http_status_of(error) == "403":
+            raise
+        return b""
+    return document if has_setting_value(document) else b""
+
+
+def read_public_acl_grants(target: S3Client, bucket: str) -> list[Grant]:
+    """Return the grants of a bucket's ACL to everybody, or to all users of the store."""
+    with contextlib.suppress(Refused, Corrupt):  # not every store has ACLs
+        return sorted(one for one in read_acl(target, s3_path(bucket), {}).grants if "/global/" in one[0])
+    return []
+
+
+def _is_idle(name: str, document: bytes) -> bool:
+    """Return whether a setting is absent or has the value of a new bucket in this cluster."""
+    return normalize_setting(name, document) in ("", SETTINGS[name].default)
+
+
+def _has_default_retention(document: bytes) -> bool:
+    return any(node.name == "Mode" and node.text.strip() for node in walk_xml_nodes(document))
+
+
+def _weakens(name: str, current: bytes, wanted: bytes) -> bool:
+    """Return whether replacing the document `current` by `wanted` may weaken a protection of the bucket."""
+    if name == PUBLIC_ACCESS_BLOCK:
+        return not {*normalize_setting(name, current).split()} <= {*normalize_setting(name, wanted).split()}
+    if name == "policy":
+        try:
+            before, after = ({*map(normalize_policy, list_statements(only_denials(one)))} for one in (current, wanted))
+        except (ValueError, LookupError, TypeError):
+            return True
+        return not before <= after
+    if name == OWNERSHIP:
+        return _is_idle(name, current)  # the default disables ACLs
+    return name in (LOCK, "encryption", "requestPayment")
+
+
+def _exposure_reason(key: str) -> str:
+    return f"it could expose content that this cluster does not serve, such as {key!r}"
 
 
 def _count_elements_with_values(document: bytes) -> Counter[str]:
     """Count the XML elements that have a value, by element name."""
-    return Counter(node.name for node in _walk_xml_nodes(document) if node.text.strip() not in ("", "false", "NONE"))
+    return Counter(node.name for node in walk_xml_nodes(document) if node.text.strip() not in ("", "false", "NONE"))

@@ -1,15 +1,22 @@
-"""The S3 clients that an export uses, and the kinds of target stores."""
+"""The S3 clients that an export uses, the kinds of target stores, and how a store is identified."""
 
 import hashlib
+import socket
 from collections.abc import Mapping
-from typing import Any, Literal
+from contextlib import suppress
+from typing import Any, Literal, NamedTuple, override
+from urllib.parse import urlsplit
 
-from api.client.http import Response
+import msgspec
+
+from api.client.endpoint import ConnectionSettings
+from api.client.http import Response, decode, http_status_of
 from api.client.s3 import S3Client
 from api.client.s3_writes import md5_header
 from api.migration.importing.source import SourceClient
 from api.operator.minio.admin.client import AdminClient
-from cluster.errors import TrilithError
+from api.runtime.http.ports import PORTS_PATH, PortsDocument
+from cluster.errors import Corrupt, TrilithError
 
 type TargetKind = Literal["minio", "trilith", "plain"]
 """The kind of store that an export writes to.
@@ -23,11 +30,37 @@ VERSION_ID_HEADER = "query:versionid"
 with the other headers."""
 
 
-class ClusterClient(S3Client):
-    """The S3 client with which an export reads this cluster."""
+class _AdminSigner(S3Client):
+    """Signs calls of the admin API with an empty region, by which Trilith tells them from requests for a bucket."""
+
+    @override
+    def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
+        region = self._region
+        self._region = "" if target.startswith("/minio/admin/v3/") else region
+        try:
+            return super().sign(method, target, headers)
+        finally:
+            self._region = region
+
+
+class ClusterClient(_AdminSigner):
+    """The S3 client with which an export reads this cluster.
+
+    The export refers to each bucket by its name at the target. `old_names` maps the names of renamed buckets to their
+    names in this cluster.
+    """
+
+    def __init__(self, access: ConnectionSettings, old_names: Mapping[str, str]) -> None:
+        super().__init__(access)
+        self._old_names = old_names
 
     def call(self, method: str, path: str, **options: Any) -> Response:
         """Send a request, and tag any error so that `is_from_source` is true for it."""
+        bucket, slash, key = path[1:].partition("/")
+        if (query := options.get("query")) and "bucket" in query:  # a call of the admin API
+            options["query"] = query | {"bucket": self._old_names.get(query["bucket"], query["bucket"])}
+        else:
+            path = f"/{self._old_names.get(bucket, bucket)}{slash}{key}"
         try:
             return super().call(method, path, **options)
         except TrilithError as error:
@@ -35,7 +68,7 @@ class ClusterClient(S3Client):
             raise
 
 
-class TargetClient(AdminClient, SourceClient):
+class TargetClient(_AdminSigner, AdminClient, SourceClient):
     """The client for the S3 API and MinIO admin API of the export's target."""
 
     side = "target"
@@ -54,6 +87,50 @@ class TargetClient(AdminClient, SourceClient):
         settings."""
         md5 = md5_header(hashlib.md5(body, usedforsecurity=False).digest()) if method == "PUT" and body else {}
         return super().send_bytes(method, path, body, query, {**md5, **(headers or {})})
+
+
+class StoreIdentity(NamedTuple):
+    """The id of a Trilith cluster or of a MinIO deployment, which does not depend on its URL. It is empty for other
+    stores."""
+
+    id: str = ""
+    is_trilith: bool = False
+
+
+class _ServerInfo(msgspec.Struct):
+    deployment_id: str = msgspec.field(default="", name="deploymentID")
+    trilith: object = None
+
+
+def identify_store(client: S3Client) -> StoreIdentity:
+    """Request the id of a store. Raises Unavailable if the store does not respond."""
+    if (ports := _fetch_json(client, PORTS_PATH, PortsDocument, is_anonymous=True)) is not None:
+        return StoreIdentity(ports.cluster_id, is_trilith=True)
+    info = _fetch_json(client, "/minio/admin/v3/info", _ServerInfo, is_anonymous=False) or _ServerInfo()
+    return StoreIdentity(info.deployment_id, info.trilith is not None)
+
+
+def _fetch_json[T](client: S3Client, path: str, shape: type[T], *, is_anonymous: bool) -> T | None:
+    try:
+        return decode(client.call("GET", path, presigned=is_anonymous), shape)
+    except TrilithError as error:
+        if not (isinstance(error, Corrupt) or http_status_of(error)):
+            raise
+        return None
+
+
+def may_be_same_server(url: str, other: str) -> bool:
+    """Return whether two URLs have the same port, and host names that share an address. Blocks on DNS."""
+
+    def addresses(text: str) -> set[tuple[object, int]]:
+        parts = urlsplit(text)
+        port = parts.port or (443 if parts.scheme.endswith("https") else 80)
+        found: set[tuple[object, int]] = {(parts.hostname, port)}
+        with suppress(OSError, UnicodeError):
+            found |= {(one[4][0], port) for one in socket.getaddrinfo(parts.hostname, port)}
+        return found
+
+    return not addresses(url).isdisjoint(addresses(other))
 
 
 def reword_message_for_export(text: str) -> str:

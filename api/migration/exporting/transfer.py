@@ -9,13 +9,16 @@ from urllib.parse import unquote
 from api.client.http import Response, http_status_of
 from api.client.s3_writes import complete_upload, part_element
 from api.core.encryption.headers import SSE
+from api.migration.exporting.difference import Placement
 from api.migration.exporting.encryption import TargetEncryption
+from api.migration.exporting.features import TargetFeatures
 from api.migration.exporting.stores import TargetKind, reword_message_for_export
 from api.migration.importing.alignment import copy_record_id
 from api.migration.importing.checksums import CHECKSUM_MODE_HEADER
 from api.migration.importing.listing import NULL
 from api.migration.importing.metadata import build_copy_headers
-from api.migration.importing.transfer import CopyResult, Transfer
+from api.migration.importing.transfer import CopyResult, Transfer, _md5_of_body
+from api.protocols.s3.formats.headers import REDIRECT
 from api.protocols.s3.formats.locks import HOLD, MODE
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import HEADERS
@@ -32,13 +35,16 @@ class ExportTransfer(Transfer):
     headers.
 
     `condition` contains the headers that set the copy's id and date. `copy_id` is the copy's version id, or empty if
-    the target assigns the id.
+    the target assigns the id. `target_has_lock` means that the target's bucket has object lock.
     """
 
     _: KW_ONLY
     kind: TargetKind
+    placement: Placement
+    features: TargetFeatures
     encryption: TargetEncryption
     copy_id: str
+    target_has_lock: bool
 
     @override
     def run(self) -> CopyResult:
@@ -60,7 +66,7 @@ class ExportTransfer(Transfer):
         if self.version.marker:
             return CopyResult(copy_record_id(self.copy_id, "")) if self.copy_id else copied
         version_id = self.copy_id or copied.record_id.partition(" ")[0]
-        which = {"versionId": version_id} if self.versioned else {}
+        which = {"versionId": version_id} if self.placement != "replace" else {}
         shown = self.stores.target.call_for_headers("HEAD", self._path, query=which, headers=CHECKSUM_MODE_HEADER)
         if shown.get("content-length") != str(self.version.size) or (SSE in self._sent_headers and SSE not in shown):
             raise Corrupt(
@@ -72,7 +78,9 @@ class ExportTransfer(Transfer):
             *self._describe_dropped_headers(shown),
             *(["the ETags of objects"] if etag != self.version.etag else []),
         ]
-        return CopyResult(copy_record_id(shown.get("x-amz-version-id", version_id or NULL), etag), lost)
+        # A store without versioning may return a version id, although its listing has none.
+        version_id = shown.get("x-amz-version-id", version_id) if which else NULL
+        return CopyResult(copy_record_id(version_id, etag), lost)
 
     def _describe_dropped_headers(self, copy_headers: Message) -> list[str]:
         sent = {
@@ -108,6 +116,11 @@ class ExportTransfer(Transfer):
         if self._drops_storage_class and STORAGE_CLASS in headers:
             del headers[STORAGE_CLASS]
             lacking.append("storage classes that the target does not have")
+        if "x-amz-tagging" in headers and self.features.why_no_tags(self.stores.target):
+            del headers["x-amz-tagging"]  # the final comparison counts the lost tags
+        if f"quoted:{REDIRECT}" in headers and self.features.why_no_redirects(self.stores.target):
+            del headers[f"quoted:{REDIRECT}"]
+            lacking.append(f"the header {REDIRECT}, which the target does not accept")
         if self._checksum is None and self._had_checksum:
             lacking.append("checksums that the target does not accept")
         self._sent_headers, self._lost_features = headers, [*map(reword_message_for_export, lost), *lacking]
@@ -141,6 +154,9 @@ class ExportTransfer(Transfer):
         expected: str | None,
     ) -> Response:
         checksum = self._part_checksum(query["partNumber"]) if query else {}
+        if expected is None and self.target_has_lock and self.kind == "plain" and not checksum:
+            # Amazon S3 requires a checksum with each part of a locked object, so read the part twice.
+            expected, first = _md5_of_body(first), again()
         return super()._put_body(query, headers | checksum, first, again, expected)
 
     @override

@@ -3,6 +3,9 @@
 Whatever differs is first removed from MinIO, and later created again. A new user or key has a random secret until all
 policies and groups of that user are attached. So an interrupted or refused step never leaves anybody with a partial set
 of policies, which could lack a Deny.
+
+An item that this cluster never had is foreign. The export leaves it unchanged, together with each item that cannot be
+changed without it, unless the owner passes `--make-users-equal`.
 """
 
 import contextlib
@@ -13,10 +16,12 @@ from collections.abc import Iterable, Iterator
 
 from api.client.s3 import server_reason_of
 from api.migration.exporting.identities import IdentityPlan
+from api.migration.exporting.options import Options
 from api.migration.exporting.policies import normalize_policy
+from api.migration.exporting.provenance import Provenance
 from api.migration.exporting.stores import TargetClient
 from api.migration.importing.attempts import FATAL_CODES
-from api.migration.minio.users.export import ExportedKey, IamExport, read_iam_export
+from api.migration.minio.users.export import ExportedKey, ExportedUser, IamExport, read_iam_export
 from api.protocols.iam.entities.aws_policies import MINIO_POLICIES
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused
@@ -25,21 +30,26 @@ from cluster.text import plural
 _MINIO_INTERNAL_KEYS = ("site-replicator-0",)
 """The service accounts that MinIO creates for itself."""
 
+_REMOVAL_ORDER = ("key", "user", "group", "policy")
+
+_FOREIGN_REASON = "nothing shows that {} came from this cluster; to override, pass --delete --make-users-equal"
+
 
 class MinioUserSync:
     """Applies a plan of users, groups, policies and keys to MinIO.
 
     `lost` has a report line for each item that is omitted or remains at the target. `added` and `removed` count the
-    changed items. With `deletes`, the items that this cluster does not have are removed.
+    changed items. `untouched` has the reason for each item that differs and must not be changed.
     """
 
-    def __init__(self, target: TargetClient, plan: IdentityPlan, *, deletes: bool) -> None:
+    def __init__(self, target: TargetClient, plan: IdentityPlan, provenance: Provenance, options: Options) -> None:
         """Read MinIO's current users, groups, policies and keys.
 
         Raises Refused (NotRoot) if the target's key is not its root key, Refused (NotAnExport) if the response cannot
         be parsed, and the errors of MinIO.
         """
-        self._target, self._wanted, self._deletes = target, plan.wanted, deletes
+        self._target, self._wanted, self._deletes = target, plan.wanted, options.deletes
+        self._provenance = provenance
         self._current = self._read_iam_state()
         if target.access_key in (*self._current.users, *self._current.keys):
             raise Refused(
@@ -50,6 +60,9 @@ class MinioUserSync:
         self.lost = [*plan.lost]
         self.added = self.removed = 0
         self._failed: set[str] = set()
+        self.untouched: dict[tuple[str, str], str] = {}
+        if not (options.deletes and options.equal_users):
+            self.untouched = self._find_untouchable_items()
 
     def target_only_items(self) -> list[tuple[str, str]]:
         """Return the kind and name of each item that exists only in MinIO, in an order in which they can be removed."""
@@ -65,22 +78,50 @@ class MinioUserSync:
     def changed_items(self) -> list[tuple[str, str]]:
         """Return the kind and name of each user, group, policy or access key that is missing or different in MinIO."""
         current = _comparable_iam_items(self._current)
-        return [one for one, value in _comparable_iam_items(self._wanted).items() if current.get(one) != value]
+        wanted = _comparable_iam_items(self._wanted)
+        return [one for one, value in wanted.items() if current.get(one) != value and one not in self.untouched]
+
+    def _find_untouchable_items(self) -> dict[tuple[str, str], str]:
+        """Return the differing items that are foreign, or whose change would also change a foreign item."""
+        current, wanted, changed = self._current, self._wanted, self.changed_items()
+        existing, surplus = _comparable_iam_items(current), self.target_only_items()
+        # An item with the same secret key as in this cluster is the same item.
+        own = {("user", name) for name, one in wanted.users.items() if _has_secret(current.users.get(name), one.secret)}
+        own |= {("key", name) for name, one in wanted.keys.items() if _has_secret(current.keys.get(name), one.secret)}
+        differing = [one for one in (*changed, *surplus) if one in existing]
+        foreign = {one for one in differing if one not in own and not self._provenance.had_iam_item(*one)}
+        # MinIO's releases differ in their built-in policies, so a difference does not show that somebody changed one.
+        foreign -= {("policy", name) for name in MINIO_POLICIES}
+        found = dict.fromkeys(sorted(foreign), _FOREIGN_REASON.format("it"))
+        for kind, name in sorted(foreign):
+            for one in _list_dependencies(current, kind, name):
+                if one in differing:
+                    found.setdefault(one, _FOREIGN_REASON.format(f"the {kind} {name}, which depends on it,"))
+        for kind, name in sorted(changed, key=lambda one: -_REMOVAL_ORDER.index(one[0])):
+            for one in _list_dependencies(wanted, kind, name):
+                if one in found:
+                    found.setdefault((kind, name), f"it depends on the {' '.join(one)}, which stays unchanged")
+        return found
 
     def remove_outdated_iam_items(self) -> None:
         """Remove from MinIO the users, groups, policies and keys that differ from the plan. For a user who exists in
         this cluster, also remove the access keys that exist only in MinIO."""
-        current, surplus = self._current, self.target_only_items()
+        current, surplus = self._current, [one for one in self.target_only_items() if one not in self.untouched]
+        self.lost += (f"{kind} {name}: unchanged at the target: {why}" for (kind, name), why in self.untouched.items())
+        for one in _comparable_iam_items(self._wanted).keys() - self.untouched.keys():
+            self._provenance.record_iam_item(*one, exists=True)
         gone = [
             (kind, name) for kind, name in surplus if kind == "key" and current.keys[name].parent in self._wanted.users
         ]
         existing = _comparable_iam_items(current)
         changed = [one for one in self.changed_items() if one in existing and one[0] != "policy"]
         removed = {*gone, *changed, *(surplus if self._deletes else ())}
-        for kind, name in sorted(removed, key=lambda one: (("key", "user", "group", "policy").index(one[0]), one)):
+        for kind, name in sorted(removed, key=lambda one: (_REMOVAL_ORDER.index(one[0]), one)):
             with self._record_refusal(f"{kind} {name}", "not removed from the target: "):
                 self._remove_iam_item(kind, name)
-                self.removed += (kind, name) in surplus
+                if (kind, name) in surplus:
+                    self.removed += 1
+                    self._provenance.record_iam_item(kind, name, exists=False)
         self.lost += (
             f"{kind} {name}: it exists only at the target; pass --delete to remove it"
             for kind, name in surplus
@@ -168,9 +209,8 @@ class MinioUserSync:
     def _configure_group(self, name: str, *, is_new: bool) -> None:
         group = self._wanted.groups[name]
         self._require_dependencies_created(f"policy {policy}" for policy in self._wanted.group_policies.get(name, ()))
-        self._update_group(
-            name, [one for one in group.members or () if f"user {one}" not in self._failed], removes=False
-        )
+        members = [one for one in group.members or () if ("user", one) not in self.untouched]
+        self._update_group(name, [one for one in members if f"user {one}" not in self._failed], removes=False)
         if is_new:
             self._target.call_admin("PUT set-group-status", group=name, status="enabled")
             self._attach_policies(name, self._wanted.group_policies.get(name, ()), is_group=True)
@@ -201,6 +241,19 @@ class MinioUserSync:
         change: dict[str, object] = {"newSecretKey": key.secret, "newStatus": key.status}
         change |= {"newPolicy": key.session_policy} if key.session_policy else {}
         self._target.call_admin("POST update-service-account", change, accessKey=name)
+
+
+def _has_secret(item: ExportedUser | ExportedKey | None, secret: str) -> bool:
+    return item is not None and item.secret == secret
+
+
+def _list_dependencies(state: IamExport, kind: str, name: str) -> list[tuple[str, str]]:
+    """Return the items from which a key, a user or a group gets its permissions."""
+    if kind == "key":
+        return [("user", state.keys[name].parent)]
+    attached = {"user": state.user_policies, "group": state.group_policies}.get(kind, {}).get(name, ())
+    groups = (group for group, one in state.groups.items() if kind == "user" and name in (one.members or ()))
+    return [*(("policy", one) for one in attached), *(("group", one) for one in groups)]
 
 
 def _comparable_iam_items(state: IamExport) -> dict[tuple[str, str], object]:

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from api.client.http import http_status_of
-from api.client.s3 import s3_path
+from api.client.s3 import S3Client, s3_path
 from api.migration.importing.source import is_from_source
 from api.migration.importing.transfer import WorkerClients
 from cluster.backoff import Backoff
@@ -29,7 +29,7 @@ FATAL_CODES = frozenset(
 """The error codes that stop the entire import, because all other buckets would fail in the same way."""
 
 _ISOLATED_FAILURE_ATTEMPTS = 3
-"""The number of attempts for a key that keeps failing while the source serves other requests normally."""
+"""The number of attempts for a key that keeps failing while its store serves other requests normally."""
 _BACKOFF = Backoff(1.0, 30.0)
 _VERSION_CHANGED_CODES = frozenset(
     {"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"}
@@ -60,10 +60,10 @@ def _give_up_or_back_off(error: TrilithError, attempt: int, bucket: str, stores:
     """
     if isinstance(error, (Refused, Corrupt)):
         is_general = error.code in FATAL_CODES or error.code == "NoSuchBucket"
-        if is_general and not (is_from_source(error) and _is_source_responding(bucket, stores)):
+        if is_general and not _does_store_serve_other_requests(error, bucket, stores):
             raise error
         return error.code not in _VERSION_CHANGED_CODES or attempt == ATTEMPTS
-    if attempt >= _ISOLATED_FAILURE_ATTEMPTS and is_from_source(error) and _is_source_responding(bucket, stores):
+    if attempt >= _ISOLATED_FAILURE_ATTEMPTS and _does_store_serve_other_requests(error, bucket, stores):
         return True
     if attempt == ATTEMPTS or (http_status_of(error) == "507" and not is_from_source(error)):
         raise error
@@ -72,10 +72,18 @@ def _give_up_or_back_off(error: TrilithError, attempt: int, bucket: str, stores:
     return False
 
 
-def _is_source_responding(bucket: str, stores: WorkerClients) -> bool:
-    stores.source.close()  # the connection may have an unread response
+def _does_store_serve_other_requests(error: TrilithError, bucket: str, stores: WorkerClients) -> bool:
+    """Return whether the error came from the source or from an export's target, and that store still lists the bucket.
+    A full target does not count, because it refuses all other keys too."""
+    if (error.detail or {}).get("store") == "target":
+        return http_status_of(error) != "507" and _lists_bucket(stores.target, bucket)
+    return is_from_source(error) and _lists_bucket(stores.source, bucket)
+
+
+def _lists_bucket(client: S3Client, bucket: str) -> bool:
+    client.close()  # the connection may have an unread response
     try:
-        stores.source.call("GET", s3_path(bucket), query={"list-type": "2", "max-keys": "1"}).body()
+        client.call("GET", s3_path(bucket), query={"list-type": "2", "max-keys": "1"}).body()
     except TrilithError:
         return False
     return True

@@ -54,8 +54,7 @@ class ImportRecord(LockedDatabase):
         endpoint changes. Raises Refused (ImportRunning) if another process holds the lock, and Refused (CannotRecord)
         if the file cannot be used.
         """
-        name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
-        path = import_records_folder() / f"{name}.db" if directory is None else directory / "import.db"
+        path = import_record_path(source, target) if directory is None else directory / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
@@ -151,6 +150,16 @@ class ImportRecord(LockedDatabase):
             row = (bucket, name, copied.source, copied.copy)
             self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", *row)
 
+    @property
+    def cluster_id(self) -> str:
+        """The id of the cluster that has received all recorded copies, or an empty string if that is unknown."""
+        return found.copy if (found := self.get_setting("", "cluster id")) else ""
+
+    def record_cluster_id(self, cluster_id: str) -> None:
+        """Record which cluster receives the copies. Different clusters may have used the same endpoint."""
+        is_same = self.get_setting("", "cluster id") is None or self.cluster_id == cluster_id
+        self.set_setting("", "cluster id", CopiedSetting("", cluster_id if is_same else ""))
+
     def get_upload_id(self, bucket: str, key: str, source: str) -> str | None:
         """Return the id of the unfinished multipart upload of a source version, or None."""
         query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
@@ -164,6 +173,12 @@ class ImportRecord(LockedDatabase):
             self.execute(statement, bucket, key, source)
         else:
             self.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", bucket, key, source, upload_id)
+
+
+def import_record_path(source: str, target: str) -> Path:
+    """Return the default file of the import record for a pair of endpoints."""
+    name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
+    return import_records_folder() / f"{name}.db"
 
 
 def import_records_folder() -> Path:

@@ -14,6 +14,7 @@ import msgspec
 from api.client.endpoint import ConnectionSettings
 from api.client.http import decode
 from api.client.paths import bucket_path
+from api.client.ports import fetch_ports_document
 from api.client.s3 import S3Client
 from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.importing.buckets import NEW_IDS_NOTICE, Import, SourceRemover, compare_listings, is_fatal_for_import
@@ -183,6 +184,8 @@ def open_import(
     with contextlib.ExitStack() as stack:
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
         record = stack.enter_context(ImportRecord(source.name, access.endpoint, options.record))
+        if options.record is None and (ports := fetch_ports_document(access)) is not None:
+            record.record_cluster_id(ports.cluster_id)  # lets a rollback delete what this cluster has imported
         names = _resolve_bucket_names(reader, buckets)
         workers = Workers(max(options.jobs, options.small_jobs), source.connect, lambda: S3Client(access), options.jobs)
         stack.callback(workers.close)

@@ -27,7 +27,7 @@ MEANINGS = """
 --apis                | the number of API processes                     | backup init join server up
 --apply               | a file of `trilith apply` for each start        | autojoin server up
 --bucket              | the bucket that it is limited to                | group import key policy target trace user
---bypass              | override governance retention                   | bucket lock rm
+--bypass              | override governance retention                   | bucket export lock rm
 --ca                  | the CA certificates of a server                 | login notification target
 --cancel              | end the work that the command has begun         | disk replication
 --certificate         | the client certificate for a target             | notification target

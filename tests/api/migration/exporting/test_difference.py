@@ -20,10 +20,10 @@ def test_each_id_becomes_a_uuid_with_the_same_digits_if_it_has_32():
 
 def test_versions_keep_their_order_in_minio_whatever_their_dates_are():
     source = (version("a" * 32, 5000), version("b" * 32, 5000), version("c" * 32, 1000), version("d" * 32, 9000))
-    missing = compare_key_versions(source, (), {}, "minio", versioned=True).missing
+    missing = compare_key_versions(source, (), {}, "minio", "versions").missing
     assert [one[1:] for one in missing.values()] == [(5000, 0), (5000, 1), (5001, 0), (9000, 0)]
     copies = tuple(version(one.version_id, one.date_ms) for one in missing.values())
-    assert not compare_key_versions(source, copies, {}, "minio", versioned=True).missing
-    assert [*compare_key_versions(source, copies[1:], {}, "minio", versioned=True).missing] == [source[0]]
-    swapped = compare_key_versions(source, (copies[1], copies[0], *copies[2:]), {}, "minio", versioned=True)
+    assert not compare_key_versions(source, copies, {}, "minio", "versions").missing
+    assert [*compare_key_versions(source, copies[1:], {}, "minio", "versions").missing] == [source[0]]
+    swapped = compare_key_versions(source, (copies[1], copies[0], *copies[2:]), {}, "minio", "versions")
     assert (len(swapped.replaced), swapped.surplus) == (4, ())

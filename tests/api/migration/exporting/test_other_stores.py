@@ -69,7 +69,12 @@ def follow_changes(run, here, there, facts):
 @pytest.mark.slow
 @pytest.mark.parametrize("keeps_ids", [True, False])
 async def test_a_store_gets_the_versions_and_settings_and_loses_what_was_removed(keeps_ids):
-    async with running_cluster() as ours, served(ours) as source, running_cluster() as other, served(other) as target:
+    async with (
+        running_cluster() as ours,
+        served(ours) as source,
+        running_cluster(cluster_id="other") as other,
+        served(other) as target,
+    ):
         writer = await user(other, "writer", allow("*", "*"))
         run = partial(export, source, target, (ACCESS, SECRET) if keeps_ids else (writer.access, writer.secret))
         facts = (lambda client: list(content(client, "box"))) if keeps_ids else without_identity
@@ -97,5 +102,10 @@ async def test_each_refusal_names_its_cause_and_the_store():
             "TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY must be a key with all permissions on the target" in said
         )
 
-    async with running_cluster() as ours, served(ours) as source, running_cluster() as other, served(other) as target:
+    async with (
+        running_cluster() as ours,
+        served(ours) as source,
+        running_cluster(cluster_id="other") as other,
+        served(other) as target,
+    ):
         await in_thread(check)

@@ -1,0 +1,148 @@
+"""An export adapts to the documented rules of cloud stores. A proxy adds each rule to a cluster."""
+
+import re
+
+import pytest
+
+from api.migration.importing import attempts
+from cluster.backoff import Backoff
+from cluster.limits import MIB
+from tests.api.migration.exporting.proxy import proxy, refusal
+from tests.api.migration.importing.between_clusters import blocking
+from tests.http_response import HttpResponse
+from tests.migration import exporting
+from tests.migration.export_oracle import contents, list_buckets, read_bucket
+from tests.migration.exporting import HOLD, WITH_LOCK, export, set_policy, statement
+from tests.migration.filling import put, upload
+from tests.seeded import random_bytes
+
+pytestmark = pytest.mark.exhaustive
+
+DEFAULT_ENCRYPTION = (
+    b"<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
+    b"</ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
+)
+
+
+def stored(store, bucket="box"):
+    return contents(read_bucket(store, bucket, ()))
+
+
+@pytest.mark.parametrize("words", [(), ("--delete", "--yes", "--make-equal=box")])
+@blocking
+def test_amazon_gets_checksums_for_locked_parts_and_keeps_its_default_protections(here, there, words):
+    def amazon(request):
+        if request.method == "PUT" and "partNumber" in request.query and "content-md5" not in request.headers:
+            return refusal(400, "InvalidRequest")
+        if "encryption" in request.query:
+            return HttpResponse(200, {}, DEFAULT_ENCRYPTION if request.method == "GET" else b"")
+        response = request.forward()
+        if (request.method, request.path, request.query) == ("PUT", "/box", {}):
+            exporting.block_public_access(there, "box")
+        return response
+
+    put(here, "/box", headers=WITH_LOCK)
+    upload(here, "/box/parts", [b"part"], HOLD)
+    with proxy(there, amazon) as target:
+        assert [export(here, target, *words)["sent"] for _ in range(2)] == [1, 0]
+    found = read_bucket(there, "box", ())
+    assert found.objects["parts"][0].lock == ("hold",)
+    assert ("the public access block", "RestrictPublicBuckets") in found.protections
+
+
+@blocking
+def test_a_store_that_always_has_versioning_gets_the_current_objects(here, there):
+    def backblaze(request):
+        if b"Suspended" in request.body:
+            return refusal(501, "NotImplemented")
+        response = request.forward()
+        if (request.method, request.path, request.query) == ("PUT", "/box", {}):
+            exporting.set_versioning(there, "box")
+        return response
+
+    put(here, "/box")
+    for key in ("replaced", "deleted"):
+        put(here, f"/box/{key}", b"1")
+    with proxy(there, backblaze) as target:
+        assert [export(here, target)["sent"] for _ in range(2)] == [2, 0]
+        put(here, "/box/replaced", b"2")
+        here.must("DELETE", "/box/deleted")
+        assert (export(here, target, code=8)["only_at_target"], there.must("GET", "/box/replaced").body) == (2, b"2")
+        assert export(here, target, "--delete", "--yes")["sent"] == 0
+    assert stored(there) == {("replaced", b"2")}
+
+
+@blocking
+def test_cloudflare_gets_current_objects_without_tags_in_parts_of_equal_size(here, there):
+    def cloudflare(request):
+        if (
+            request.query.keys() & {"versioning", "versions", "versionId", "tagging"}
+            or "x-amz-tagging" in request.headers
+        ):
+            return refusal(501, "NotImplemented")
+        if request.method == "POST" and "uploadId" in request.query:
+            sizes = there.must("GET", request.path, request.query).texts("Part", "Size")
+            return len({*sizes[:-1]}) > 1 and refusal(400, "InvalidPart")
+        return None
+
+    parts = [random_bytes(size) for size in (5 * MIB, 6 * MIB, 1)]
+    put(here, "/box")
+    exporting.set_versioning(here, "box")
+    put(here, "/box/parts", b"older")
+    upload(here, "/box/parts", parts, {"x-amz-tagging": "a=b"})
+    with proxy(there, cloudflare) as target:
+        for sent in (1, 0):
+            report = export(here, target, code=8)
+            assert (report["sent"], report["present"], report["in_cluster"], report["errors"]) == (sent, 1, 2, {})
+            assert "the tags of objects, which the target does not support (1 object)" in report["left_out"]
+    assert stored(there) == {("parts", b"".join(parts))}
+    assert not there.must("GET", "/box", {"uploads": ""}).texts("Upload")
+
+
+@blocking
+def test_a_store_that_lists_generations_gets_the_current_objects_once(here, there):
+    def google(request):
+        response = request.forward()
+        if "versions" not in request.query:
+            return response
+        body = re.sub(rb"\bVersionId>", b"Generation>", response.body)
+        return response._replace(body=body.replace(b"ListVersionsResult", b"ListBucketResult"))
+
+    for store in (here, there):
+        put(store, "/box")
+        exporting.set_versioning(store, "box")
+    with proxy(there, google) as target:
+        for body in (b"1", b"2"):
+            put(here, "/box/key", body)
+            assert [export(here, target, "--delete", "--yes", code=8)["sent"] for _ in range(2)] == [1, 0]
+    assert stored(there) == {("key", b"1"), ("key", b"2")}
+
+
+@blocking
+def test_a_bucket_whose_name_is_taken_is_exported_under_another_name(here, there):
+    def global_names(request):
+        return (request.method, request.path) == ("PUT", "/box") and refusal(409, "BucketAlreadyExists")
+
+    put(here, "/box")
+    put(here, "/box/page", b"page")
+    set_policy(here, "box", statement("Allow", "s3:GetObject", "box/*"))
+    with proxy(there, global_names) as target:
+        assert "--rename box=NAME" in export(here, target, code=8)["errors"]["box"]
+        assert [export(here, target, "--rename", "box=our-box")["sent"] for _ in range(2)] == [1, 0]
+        assert export(here, target, "--delete", "--yes", code=8)["deleted"] == 0  # the owner has forgotten --rename
+    assert (list_buckets(there), read_bucket(there, "our-box", ()).public) == ({"our-box"}, {("page", b"page")})
+
+
+@blocking
+def test_the_export_goes_on_after_a_key_and_a_bucket_that_fail_and_counts_them(here, there, monkeypatch):
+    def fail(request):
+        is_broken = request.path == "/first/a" or request.path.startswith("/second")
+        return is_broken and refusal(500, "InternalError")._replace(headers={"retry-after": "0"})
+
+    monkeypatch.setattr(attempts, "_BACKOFF", Backoff(0.001, 0.001))
+    for name in ("first", "second", "third"):
+        for path in (f"/{name}", f"/{name}/a", f"/{name}/b"):
+            put(here, path)
+    with proxy(there, fail) as target:
+        report = export(here, target, code=8)
+    assert (report["present"], report["in_cluster"], [*report["errors"]]) == (3, 6, ["first/a", "second"])
