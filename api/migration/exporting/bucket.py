@@ -419,17 +419,21 @@ class BucketExport(_TargetBucket):
                 settings.set_versioning("Enabled", is_temporary=True)
             settings.pause_default_retention()
 
+        deleted_before, has_sent = self._report.deleted, False
         try:
             if self._consent.options.deletes or (comparison.kind == "minio" and has_versions):
                 self._remove_surplus(comparison, keys, suspend_versioning)
             self._send_missing_versions(comparison, keys, prepare_to_send, is_open=is_open)
+            has_sent = bool(prepare_to_send.cache_info().currsize)
+            if has_sent and self._report.deleted > deleted_before and comparison.kind == "plain":
+                # After a deletion, SeaweedFS may make the wrong version current. Its successors were then sent again.
+                self._remove_surplus(comparison, keys, suspend_versioning)
         finally:
             self._source.close()  # after an error, the connections may have unread responses
             self._target.close()
             if has_versions:
                 settings.set_versioning(state)
             was_paused = settings.resume_default_retention()
-        has_sent = bool(prepare_to_send.cache_info().currsize)
         if keys.has_lock and has_sent and not was_paused and settings.has_default_retention:
             with self._wait_for_jobs_on_exit():  # report the copies to which the default retention has applied
                 for version, copy in (pair for found in comparison for pair in found.difference.pairs):
