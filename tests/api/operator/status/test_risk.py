@@ -1,6 +1,7 @@
 """The status says that no data is at risk, or that a drive may be replaced, only if that holds for all chunks."""
 
 import errno
+import signal
 import time
 from itertools import combinations, permutations
 
@@ -153,3 +154,22 @@ def test_the_free_space_of_a_read_only_disk_is_not_usable():
     site.fail_in("chunk-4", Disk, "create_new", OSError(errno.EROFS, "Read-only file system"))
     wait(lambda: site.put(time.time(), 2 * MIB) and site.status()["chunkds"][3]["state"] == "read_only")
     assert site.status()["usable_bytes"] < 0.8 * before
+
+
+@pytest.mark.simulated
+def test_no_host_may_stop_while_objects_wait_to_leave_their_single_copy():
+    (site := Site()).start(hosts=3)
+    site.run("bucket", "add", "single", "--copies=1")
+    site.put("large", 2 * MIB, bucket="single")
+    for server in site.servers:
+        server.signal(server.node("steward"), signal.SIGSTOP)
+    site.run("bucket", "set", "single", "--copies=3")
+    needed = {one["needed"] for one in shows(site, "may have only one copy")["hosts"]}
+    assert needed == {"objects may have only one copy until they are converted"}
+
+
+@pytest.mark.simulated
+def test_a_scan_counts_the_chunks_that_are_down_to_one_replica_as_fragile():
+    site, drives = large_server(drives=2, timings={"absent_after_s": 20})
+    unplug(site, drives[1])
+    wait(lambda: (site.status().get("repair") or {}).get("fragile") == 20)
