@@ -14,6 +14,7 @@ import sys
 from pathlib import Path
 
 import trio
+from msgspec.structs import replace
 
 from chunkd.prepare import prepare_replacement
 from chunkd.protocol.messages import DiskState
@@ -130,6 +131,8 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
     def log_state_change(state: DiskState, reason: str) -> None:
         (_log.info if state == "ok" else _log.error)("disk_state", state=state, reason=reason)
 
+    # A takeover of MinIO's drives deletes only failed copies, and needs their space immediately.
+    timings = replace(config.timings, trash_s=0.0) if config.is_minio_takeover_unfinished else config.timings
     try:
         return Store(
             config.path(node.directory),
@@ -137,7 +140,7 @@ def open_store(node: ChunkdConfig, config: Config) -> Store:
             disk_id=node.disk_id,
             node=node.name,
             limits=config.limits,
-            timings=config.timings,
+            timings=timings,
             health=DiskHealth(log_state_change),
         )
     except Refused as error:

@@ -244,7 +244,9 @@ async def _report_startup(supervisor: Supervisor, config: Config, own: _HostAddr
     logs, late_at, waits_since = Path(config.home, config.run), trio.current_time() + READY_TIMEOUT_S, math.inf
 
     async def run_startup_steps(found: NotReadyReasons | None) -> None:
-        while steps and (found is None or (found.serves and found.cluster in ("", readiness.HOSTS_JOINING_MESSAGE))):
+        is_writable = found is None or found.cluster in ("", readiness.HOSTS_JOINING_MESSAGE)
+        # The step of a takeover also runs on a full drive, because it begins by deleting the chunks of failed copies.
+        while steps and (found is None or found.serves) and (is_writable or config.is_minio_takeover_unfinished):
             await trio.to_thread.run_sync(steps.pop(0), config, supervisor.endpoints, abandon_on_cancel=True)
 
     if steps:

@@ -1,7 +1,7 @@
 """`python -m tests.migration.killed PATTERN COUNT WORD...` runs `trilith WORD...`, and freezes it at a chosen moment.
 
 The moment is just before a request, a rename or a removal, when COUNT of them have matched the pattern. The test then
-calls `kill_all`.
+calls `kill_all`. With the pattern `FIRST => SECOND`, the matches of SECOND count only after FIRST has matched.
 """
 
 import itertools
@@ -33,10 +33,15 @@ def _session_of(leader):
 def _run(pattern, count, *words):
     matches, said = itertools.count(1), os.readlink("/proc/self/fd/2")
 
+    first, _, pattern = pattern.rpartition(" => ")
+
     def hook(event, arguments):
+        nonlocal first
         if event in ("http.client.send", "os.rename", "os.remove", "os.rmdir", "shutil.rmtree"):
             text = f"{event} {bytes(arguments[1][:2000]) if event == 'http.client.send' else arguments}"
-            if re.search(pattern, text) and next(matches) == int(count):
+            if first:
+                first = "" if re.search(first, text) else first
+            elif re.search(pattern, text) and next(matches) == int(count):
                 with open(said, "a") as file:
                     file.write(f"{FROZEN}\n")
                 os.kill(os.getpid(), signal.SIGSTOP)

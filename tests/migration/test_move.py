@@ -126,17 +126,6 @@ def test_full_drives_are_moved_whole_despite_kills_and_power_cuts(drives, count)
     }
 
 
-def test_a_file_system_that_frees_nothing_stops_the_move_early(drives):
-    volume = Volume(drives, 1, 400 * MIB)
-    drives.run("cp", "--archive", "--link", volume.folders[0], snapshot := volume.mounts[0] / "snapshot")
-    files = volume.files()
-    assert "has freed no space" in volume.start(TRILITH, **MOVE).refusal()
-    assert len(volume.files()) > len(files) * 0.8
-    drives.run("rm", "--recursive", snapshot)
-    with volume.start() as new:
-        assert differences(volume.facts, read_facts(new.ready(), volume.keys)) == {}, new.said
-
-
 def test_a_running_minio_is_noticed_and_what_cannot_be_carried_over_stays(tmp_path):
     def start(command=TRILITH, **variables):
         return Service(command, [tmp_path], VARIABLES | variables)

@@ -39,16 +39,17 @@ class Drives(ExitStack):
         """A path of the namespace, for this process."""
         return Path(f"{self._root}{path}")
 
-    def mount(self, name, kind, size=4096 * MIB):
-        drive, image = self._folder / name, self._folder / f"{name}.image"
+    def mount(self, name, kind, size=4096 * MIB, source=None):
+        """Mount a new file system. For bindfs, `source` is an existing folder to show in place of an empty one."""
+        drive, image = self._folder / name, source or self._folder / f"{name}.image"
         drive.mkdir(parents=True)
         if kind == "tmpfs":
             self.run("mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", drive)
         elif kind == "bindfs" and shutil.which("bindfs"):
-            image.mkdir()
+            self.seen(image).mkdir(exist_ok=True)
             self._servers[drive] = self.enter_context(subprocess.Popen([*self.enter, "bindfs", "-f", image, drive]))
             self.callback(self._servers[drive].kill)
-            block_until(lambda: self.seen(drive).stat().st_dev != image.stat().st_dev)
+            block_until(lambda: self.seen(drive).stat().st_dev != self._folder.stat().st_dev)
         elif shutil.which(f"mkfs.{kind}") and Path("/dev/loop-control").exists():
             image.touch()
             os.truncate(image, size)

@@ -161,7 +161,8 @@ def _print_takeover_plan_and_set_exit_code(volume: Volume, given: list[Path], pl
     )
     if not as_json:
         click.echo(format_section(takeover.title, takeover.describe()))
-    plan = replace(plan, lack_of_space=takeover.describe_space_shortage())
+    if obstacle := takeover.find_obstacle():
+        plan = replace(plan, lack_of_space=obstacle.message)
     _print_import_plan_and_set_exit_code(
         volume, takeover.findings.survey, plan, users=True, as_json=as_json, root=DEFAULT_ROOT
     )

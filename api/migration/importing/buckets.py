@@ -81,6 +81,9 @@ class SourceRemover(ABC):
     the source.
     """
 
+    skips_damaged_versions = False
+    """Whether the import continues with the later versions of a key after a damaged version."""
+
     @abstractmethod
     def batch_fits(self, versions: int, size: int) -> bool:
         """Return whether the target has enough free space for a batch of `versions` object versions with a total of
@@ -88,8 +91,8 @@ class SourceRemover(ABC):
 
     @abstractmethod
     def remove_copied_keys(self, bucket: str, keys: Sequence[KeyComparison]) -> None:
-        """Remove these keys from the source. A fresh listing of the target has confirmed all their versions. An error
-        aborts the import."""
+        """Remove the copied versions of these keys from the source. The keys were compared with a fresh listing of the
+        target, and have `difference.missing` if their copy has failed. An error aborts the import."""
 
 
 def compare_listings(
@@ -259,6 +262,8 @@ class Import:
                 keeps_originals=not obstacle,
                 versioned_here=bool(kept),
                 mark_unresolved=partial(self._mark_key_failed_or_conflicting, name),
+                removes_originals=self.mover is not None,
+                skips_damaged=self.mover is not None and self.mover.skips_damaged_versions,
             )
 
         def before_change(difference: VersionDifference) -> None:
@@ -404,7 +409,7 @@ class Import:
         after: str,
         batches: SmallObjectBatcher,
     ) -> None:
-        """Wait until a batch of keys is copied, and have `mover` remove the completely copied keys from the source. The
+        """Wait until a batch of keys is copied, and have `mover` remove the copied versions from the source. The
         batch starts after the key `after`."""
         batches.flush()
         self.workers.wait()
@@ -412,10 +417,10 @@ class Import:
             lambda one: one[0] <= batch[-1][0], list_keys_with_versions(self.target, inventory.bucket, after=after)
         )
         found = (each for each in compare_listings(inventory, here, self.record, batch) if each.source)
-        complete = [each for each in found if not each.difference.missing and each.key not in self._unresolved_keys]
+        keys = [each for each in found if each.difference.missing or each.key not in self._unresolved_keys]
         self._unresolved_keys.clear()
         try:
-            mover.remove_copied_keys(inventory.bucket, complete)
+            mover.remove_copied_keys(inventory.bucket, keys)
         except (Refused, Corrupt) as error:
             error.detail = {**(error.detail or {}), "store": "mover"}
             raise

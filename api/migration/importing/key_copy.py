@@ -48,6 +48,8 @@ class KeyCopier:
     * `keeps_originals` means that this cluster accepts the source's version ids and dates.
     * `versioned_here` means that the bucket in this cluster has or had versioning.
     * `mark_unresolved` is called with each key that is reported as failed or conflicting.
+    * `removes_originals` means that the source may lack the content of versions that are already copied.
+    * With `skips_damaged`, a damaged version does not prevent the copy of the key's later versions.
 
     The other flags are passed to `Transfer`.
     """
@@ -65,6 +67,8 @@ class KeyCopier:
     keeps_originals: bool
     versioned_here: bool
     mark_unresolved: Callable[[str], None]
+    removes_originals: bool = False
+    skips_damaged: bool = False
 
     def copy(self, key: str, source: Versions, target: Versions, stores: WorkerClients) -> None:
         """Copy a key, given its listed versions in both stores. Raises only errors that would affect other keys too."""
@@ -210,6 +214,12 @@ class KeyCopier:
         # position must be deleted before it can be written again.
         ids = {one.version_id for one in originals.values() if one and versioned}
         misplaced = {name: stale.pop(name) for name in ids & stale.keys()}
+        damage = None
+        if self.removes_originals and misplaced and (skipped := difference.missing[0].version_id) not in misplaced:
+            # The later versions cannot be copied again, so the skipped version cannot be inserted before them.
+            damage = Corrupt("Unreadable", f"version {skipped} was skipped, because it was damaged")
+            last = max(index for index, one in enumerate(originals) if one.version_id in misplaced)
+            originals, misplaced = dict([*originals.items()][last + 1 :]), {}
         for copy in misplaced.values():
             if self.has_lock and not copy.marker and fetch_active_lock(stores.target, bucket, copy) != Lock(None, None):
                 raise Refused(
@@ -238,9 +248,12 @@ class KeyCopier:
                 self.record.add(bucket, version.key, [(recorded := record_id, source)])
             try:
                 copied = self._transfer_version(version, original, condition, stores)
-            except (Refused, Corrupt):
+            except (Refused, Corrupt) as error:
                 self.record.remove(bucket, version.key, recorded, source)
-                raise
+                if not (self.skips_damaged and isinstance(error, Corrupt)):
+                    raise
+                damage = error
+                continue
             if copied.lost or lost_features_record_id(copied.record_id) in self.record.get_copies(bucket, version.key):
                 self.record.add(
                     bucket, version.key, [(lost_features_record_id(copied.record_id), "\n".join(copied.lost))]
@@ -248,6 +261,8 @@ class KeyCopier:
             if copied.record_id != recorded:
                 self.record.add(bucket, version.key, [(copied.record_id, source)])
             self.report.count_copied_object(version.size, read_twice=copied.read_twice)
+        if damage:
+            raise damage
         return tuple(stale.values())
 
     def keeps_ids(self, difference: VersionDifference) -> bool:

@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache, lru_cache
 from pathlib import Path
@@ -37,10 +37,12 @@ _RANDOM_UUID = re.compile(r"[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
 _LIFECYCLE_TIMESTAMP = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
 
 
-def make_volume_source(volume: Volume, listings: ListingCache | None = None) -> SourceStore:
+def make_volume_source(
+    volume: Volume, listings: ListingCache | None = None, before_read: Callable[[int], None] | None = None
+) -> SourceStore:
     """Return an import source that reads MinIO's drives. The source's name does not depend on where the drives are
-    mounted."""
-    return SourceStore(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings))
+    mounted. `before_read` is called with the size of each version or part that the import is about to read."""
+    return SourceStore(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings, before_read))
 
 
 class DriveClient(DirectClient):
@@ -49,9 +51,11 @@ class DriveClient(DirectClient):
 
     is_minio = True
 
-    def __init__(self, volume: Volume, listings: ListingCache | None = None) -> None:
+    def __init__(
+        self, volume: Volume, listings: ListingCache | None = None, before_read: Callable[[int], None] | None = None
+    ) -> None:
         super().__init__()
-        self._volume, self._listings = volume, listings
+        self._volume, self._listings, self._before_read = volume, listings, before_read
         self._buckets = cache(volume.buckets)
         self._versions = lru_cache(maxsize=1)(self._read_versions)
         self._cached_reader = lru_cache(maxsize=1)(self._open_version)
@@ -91,7 +95,10 @@ class DriveClient(DirectClient):
         )
         if "tagging" in query:
             return DirectResponse({}, [tagging_document(reading.object.tags)])
-        return reading.respond(query, options.get("headers") or {})
+        response = reading.respond(query, options.get("headers") or {})
+        if self._before_read and method == "GET":
+            self._before_read(int(response.headers["Content-Length"]))
+        return response
 
     def read_small_content(self, plain: SmallLocalContent) -> bytes:
         return b"".join([_get_cached_drive(folder).read_at(path, at, size) for folder, path, at, size in plain.spans])
@@ -151,7 +158,8 @@ class _VersionReader:
         self._cursor: RangeReader | None = None
 
     def switch_to_stricter_shard_check(self) -> bool:
-        can_help = self.object.has_spare_shards or self._may_have_opaque_etag
+        # The cipher detects each damaged block, and `read_part` has then already tried the other shards.
+        can_help = not self.object.is_encrypted and (self.object.has_spare_shards or self._may_have_opaque_etag)
         if self._check == ShardCheck.HASHES or not can_help:
             return False
         self._check, self._cursor = (

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from api.migration.minio.drives.files import FILE_ABSENT_ERRORS, MINIO_SYSTEM_FOLDER, Drive
 from api.migration.minio.drives.layout import CLOSED_FORMAT_CONTENT, FORMAT_FILE, ORIGINAL_FORMAT_FILE, Layout
 from cluster.disk import Disk, write_file
-from cluster.errors import UNDECODABLE, Corrupt
+from cluster.errors import UNDECODABLE
 from cluster.local.takeover import JOURNAL_FILE
 
 _MINIO_REREAD_WAIT_S = 2.0
@@ -89,36 +89,34 @@ def replay_removal_journals(drives: Sequence[Path]) -> MoveJournal | None:
     """Repeat the removals of MinIO's files that the journals on the drives list, and return the newest journal. Return
     None if the takeover has not started to remove files.
 
-    Raises OSError if a drive fails, and Corrupt (Unreadable) if all journals are damaged.
+    A damaged journal counts as empty, because its files are already safely stored in Trilith. Raises OSError if a drive
+    fails.
     """
-    journals, damaged = [], []
+    journals = []
     for file in (drive / JOURNAL_FILE for drive in drives):
         with contextlib.suppress(*FILE_ABSENT_ERRORS):
             try:
                 journals.append(msgspec.json.decode(file.read_bytes(), type=MoveJournal))
             except UNDECODABLE:
-                damaged.append(file)
-    if damaged and not journals:
-        advice = "To continue, replace its content with {}; the keys of the last batch may then be reported as lost"
-        raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
+                journals.append(MoveJournal())
     # Repeat the removal of MinIO's files only if MinIO is still locked out of all drives. Otherwise MinIO may have
     # written the same keys again.
     if all(is_minio_locked_out(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
-        for journal in {one.versions: one for one in journals if one.files}.values():
+        for journal in {one.versions: one for one in journals if one.files or one.trees}.values():
             _remove_journal_paths(drives, journal)
     return max(journals, key=lambda one: one.versions, default=None)
 
 
 def _remove_journal_paths(drives: Sequence[Path], journal: MoveJournal) -> None:
     """Remove the journal's files and folders from all drives. The removals are durable on return, so the next journal
-    may replace this one."""
+    may replace this one. A file that cannot be removed is left on its drive, so that it does not stop the move."""
     for drive in map(Drive, drives):
         for path in journal.files:
-            with contextlib.suppress(*FILE_ABSENT_ERRORS):
+            with contextlib.suppress(OSError):
                 os.unlink(drive.absolute_path(path))
         for path in journal.trees:
-            with contextlib.suppress(*FILE_ABSENT_ERRORS):
-                shutil.rmtree(drive.absolute_path(path))
+            with contextlib.suppress(OSError):
+                shutil.rmtree(drive.absolute_path(path), ignore_errors=True)
         # Remove empty parent folders too, because in the `fs` layout an empty folder would count as an object.
         for path in reversed(journal.files + journal.trees):
             _remove_empty_parents(drive, path)

@@ -6,9 +6,10 @@ which drives are available, on the times of files that have an ETag, or on any k
 """
 
 import contextlib
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
 
 from blake3 import blake3
 
@@ -47,32 +48,45 @@ class BucketScanTotals:
     bytes: int = 0
 
 
+class ContentKind(NamedTuple):
+    """The properties that decide whether a version takes more or less space in Trilith than in MinIO. `size_class` is
+    `inline` up to 4 KiB, which Trilith stores in its metadata, `small` under 1 MiB, which Trilith never erasure-codes,
+    and otherwise `large`."""
+
+    size_class: Literal["inline", "small", "large"]
+    coding: tuple[int, int] | None
+    is_compressed: bool
+    is_encrypted: bool
+
+
+@dataclass(slots=True)
+class ContentTotals:
+    """The totals of the versions of one `ContentKind`.
+
+    `stored_bytes` is their size after MinIO's compression and encryption. `freed_bytes` is the space that removing
+    their files frees on all drives together.
+    """
+
+    versions: int = 0
+    parts: int = 0
+    bytes: int = 0
+    stored_bytes: int = 0
+    freed_bytes: int = 0
+
+
 @dataclass(slots=True)
 class DriveScanResult:
     """The result of a walk over MinIO's files. A version's size is the number of bytes that a client downloads.
 
-    * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never erasure-codes.
-    * `inline_bytes` is the part of `small_bytes` in versions of up to 4 KiB, which Trilith stores in its metadata.
-    * `large_parts` counts the parts of the versions of 1 MiB or more.
-    * `saved_bytes` is the space that MinIO's compression saves on versions that are not encrypted.
     * `largest_key` is the largest total size of the versions of one key, and the name of that key.
-    * `freed_small` and `freed_large` are the bytes that a move frees on all drives together, when it removes MinIO's
-      files of the small and of the large versions.
     * `unverified` counts the files in the `fs` layout that have no ETag or checksum to verify them.
     * `losses` lists the items that cannot be imported, and `notes` the other differences.
     * `headers_left_out` has an example object for each header that is not copied.
     """
 
     buckets: list[BucketScanTotals] = field(default_factory=list)
-    small_bytes: int = 0
-    inline_bytes: int = 0
-    large_parts: int = 0
-    freed_small: int = 0
-    freed_large: int = 0
+    contents: defaultdict[ContentKind, ContentTotals] = field(default_factory=lambda: defaultdict(ContentTotals))
     largest_key: tuple[int, str] = (0, "")
-    compressed_bytes: int = 0
-    saved_bytes: int = 0
-    bytes_by_coding: Counter[tuple[int, int]] = field(default_factory=Counter)
     unverified: int = 0
     headers_left_out: ReportedItems = field(default_factory=ReportedItems)
     users: int = 0
@@ -94,7 +108,16 @@ class DriveScanResult:
     @property
     def dominant_coding(self) -> tuple[int, int]:
         """The erasure coding (data shards, parity shards) with which MinIO stores most of the bytes."""
-        return max(self.bytes_by_coding, key=self.bytes_by_coding.__getitem__, default=(1, 0))
+        sizes = Counter[tuple[int, int]]()
+        for kind, totals in self.contents.items():
+            if kind.coding:
+                sizes[kind.coding] += totals.bytes
+        return max(sizes, key=sizes.__getitem__, default=(1, 0))
+
+    @property
+    def compressed_bytes(self) -> int:
+        """The total size of the versions that MinIO has compressed."""
+        return sum(totals.bytes for kind, totals in self.contents.items() if kind.is_compressed)
 
     @property
     def estimated_import_s(self) -> float:
@@ -232,34 +255,26 @@ def _scan_key(found: DriveScanResult, volume: Volume, bucket: BucketScanTotals, 
             for header in content.headers_left_out:
                 found.headers_left_out.add(header, f"{bucket.name}/{key.name}")
                 stays = True
-            _count_content_sizes(found, content, size)
             contents.append(content)
     found.largest_key = max(found.largest_key, (sum(one.size for one in contents), f"{bucket.name}/{key.name}"))
-    for one in () if stays else contents:
-        _count_freed_bytes(found, one)
-    if contents and not stays:
-        found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # one metadata file per drive
+    for number, content in enumerate(contents):
+        stored, totals = content.stored, found.contents[_content_kind(content)]
+        stored_bytes = sum(part.stored_bytes for part in stored.parts)
+        totals.versions += 1
+        totals.parts += len(stored.parts)
+        totals.bytes += content.size
+        totals.stored_bytes += stored_bytes
+        if not stays:
+            totals.freed_bytes += stored_bytes * len(stored.shards) // (stored.coding.data if stored.coding else 1)
+            totals.freed_bytes += 0 if number else _BLOCK_BYTES * len(stored.shards)  # one metadata file per drive
+        found.unverified += not (stored.coding or content.has_md5_etag or content.is_verified_on_read)
 
 
-def _count_freed_bytes(found: DriveScanResult, content: MinioObject) -> None:
-    stored = content.stored
-    needed = stored.coding.data if stored.coding else 1
-    freed = sum(part.stored_bytes for part in stored.parts) * len(stored.shards) // needed
-    if content.size < MIB:
-        found.freed_small += freed
-    else:
-        found.freed_large += freed
-
-
-def _count_content_sizes(found: DriveScanResult, content: MinioObject, stored_bytes: int) -> None:
-    size = content.size
-    found.small_bytes += size if size < MIB else 0
-    found.large_parts += len(content.part_sizes) if size >= MIB else 0
-    found.inline_bytes += size if size <= 4 * KIB else 0
-    if content.is_compressed:
-        found.compressed_bytes += size
-        found.saved_bytes += 0 if content.is_encrypted else max(0, size - stored_bytes)
-    if coding := content.stored.coding:
-        found.bytes_by_coding[coding.data, coding.parity] += size
-    else:
-        found.unverified += not (content.has_md5_etag or content.is_verified_on_read)
+def _content_kind(content: MinioObject) -> ContentKind:
+    coding = content.stored.coding
+    return ContentKind(
+        "inline" if content.size <= 4 * KIB else "small" if content.size < MIB else "large",
+        (coding.data, coding.parity) if coding else None,
+        content.is_compressed,
+        content.is_encrypted,
+    )

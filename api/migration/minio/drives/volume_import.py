@@ -41,12 +41,14 @@ def import_scanned_drives(
     *,
     root: str | None,
     before_objects: Callable[[ReportedItems], None] = lambda _: None,
+    before_read: Callable[[int], None] | None = None,
 ) -> VolumeImportResult:
     """Import the buckets that the scan of MinIO's drives (`found`) lists. Calling it again resumes an interrupted
     import. The outcome is also added to `report`.
 
     `root` is passed to `plan_users` as `default_root`, or is None to skip the users. `before_objects` is called with
-    the items that are known not to be importable before the first object is copied.
+    the items that are known not to be importable before the first object is copied. `before_read` is passed to
+    `make_volume_source`.
 
     Raises errors that are not specific to one object or user: the cluster is unavailable or full, or MinIO's files may
     not be read.
@@ -60,9 +62,8 @@ def import_scanned_drives(
         losses, created = users.losses | losses, creation.created
     before_objects(ReportedItems(len(losses) + found.losses.count - len(found.losses.first), losses))
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
-    run_import(
-        make_volume_source(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan
-    )
+    source = make_volume_source(volume, found.listings, before_read)
+    run_import(source, access, [each.name for each in found.buckets], options, report, plan)
     if not report.is_complete and not report.failed.count + report.conflicts.count:
         losses["the final object count"] = (
             f"this cluster has only {report.count.present:,} of {plural_with_commas(report.count.source, 'object')}"

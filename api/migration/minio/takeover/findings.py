@@ -2,6 +2,7 @@
 
 from typing import Any, NamedTuple
 
+from api.migration.minio.drives.layout import Layout
 from api.migration.minio.drives.listed import ListingCache
 from api.migration.minio.drives.survey import DriveScanResult, scan_minio_drives
 from api.migration.minio.drives.volume import Volume
@@ -19,6 +20,7 @@ class MinioDataAndSettings(NamedTuple):
     `stored` and from MinIO's environment variables.
     """
 
+    layout: Layout
     survey: DriveScanResult
     settings: dict[str, Any]
     targets: dict[str, TargetFields]
@@ -40,4 +42,4 @@ def read_minio_data_and_settings(volume: Volume, listings: ListingCache | None =
         stored.pop(name, None)
     if unused := [name for name in variables.unused_variable_names if name in stored]:
         found.notes.append(f"these settings of `mc admin config` are not used: {', '.join(unused)}")
-    return MinioDataAndSettings(found, settings, targets, stored)
+    return MinioDataAndSettings(volume.layout, found, settings, targets, stored)

@@ -1,7 +1,8 @@
 """Plans a takeover: how the copies will be stored, and whether they fit.
 
 A copy needs enough free space for all data in addition to MinIO's files. A move needs space for the amount by which the
-data grows, and for a second copy of the largest key.
+data grows, for the files whose removal frees nothing, and for a second copy of the largest key. Data that shrinks does
+not offset data that grows, because the shrinking data may be moved last, or may turn out to be damaged.
 
 The plan also lists what a takeover cannot import. The user accepts these losses by setting an environment variable to
 their number. So a variable that is left in a compose file never accepts a larger loss later.
@@ -11,19 +12,23 @@ import os
 import shlex
 import shutil
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
-from functools import cache, cached_property
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from itertools import islice
 from pathlib import Path
 from typing import Self
 
 from api.client.progress import escape_for_terminal
 from api.migration.importing.report import ReportedItems
+from api.migration.minio.drives.kept_files import KeptFiles, can_delete, find_kept_files
+from api.migration.minio.drives.layout import FORMAT_FILE
+from api.migration.minio.drives.survey import ContentKind, ContentTotals
 from api.migration.minio.server.settings import initial_limits
 from api.migration.minio.takeover.findings import MinioDataAndSettings
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
-from cluster.local.takeover import JOURNAL_FILE, MINIO_NAME, enclosing_minio_folder, find_hidden_clusters
+from cluster.local.takeover import JOURNAL_FILE, enclosing_minio_folder, find_hidden_clusters
 from cluster.text import human_bytes, human_seconds, plural
 from cluster.volumes import volume_of_folder
 from cluster.work_folder import INNER_NAME
@@ -39,7 +44,11 @@ _BLOCK_BYTES, _FILE_BYTES = 64 * KIB, 8 * KIB
 """The estimates for storage overhead: the block size to which parity fragments are padded, and the additional space per
 file."""
 
-_BUCKETS_SHOWN = 20
+_RESTART_TOLERANCE_BYTES = 4 * MIB
+"""How much of the space that an earlier start has used may be invisible in the sizes of its files, such as the blocks
+of folders. Without this tolerance, a restart could refuse a plan that the first start has accepted."""
+
+_BUCKETS_SHOWN, _KEPT_SHOWN = 20, 4
 
 ACCEPT_LOSSES_VARIABLE = "TRILITH_ACCEPT_LOSSES"
 TAKEOVER_MODE_VARIABLE = "TRILITH_TAKEOVER"
@@ -68,13 +77,14 @@ class Redundancy:
 @dataclass(frozen=True)
 class FileSystemSpace:
     """The required, free and reserved bytes on one file system. Each byte of content takes at most `bytes_per_byte`
-    bytes on that file system."""
+    bytes on that file system, and `bytes_per_large_byte` bytes if it belongs to an object of 1 MiB or more."""
 
     folders: tuple[Path, ...]
     needed: int
     free: int
     reserve: int
     bytes_per_byte: float
+    bytes_per_large_byte: float
 
     @property
     def fits(self) -> bool:
@@ -112,36 +122,45 @@ def is_move_takeover_requested() -> bool | None:
 class TakeoverPlan:
     """The plan for a takeover, with its space requirements.
 
-    `folders` are the cluster's folders, which need not exist yet. `has_copies` means that they contain an unfinished
-    copy, whose originals a move would free immediately. All methods raise OSError if a drive cannot be inspected.
+    `folders` are the cluster's folders, which need not exist yet. `used` has the bytes that an unfinished takeover
+    occupies in each folder, which count as free. `kept` lists, for each of MinIO's drives, the files that a move cannot
+    free. All methods raise OSError if a drive cannot be inspected.
     """
 
     findings: MinioDataAndSettings
     folders: Sequence[Path]
     storage: Redundancy
     moves: bool
-    has_copies: bool = False
+    used: Mapping[Path, int] = field(default_factory=dict)
+    kept: Mapping[Path, KeptFiles] = field(default_factory=dict)
 
     @classmethod
     def from_findings(
         cls, findings: MinioDataAndSettings, folders: Sequence[Path], copies: int | None, *, moves: bool
     ) -> Self:
-        return cls(findings, folders, choose_redundancy(findings.survey.dominant_coding, len(folders), copies), moves)
+        storage = choose_redundancy(findings.survey.dominant_coding, len(folders), copies)
+        copy = cls(findings, folders, storage, moves=False)
+        return copy.as_move() if moves else copy
+
+    def as_move(self) -> Self:
+        """Inspect MinIO's files, and return the plan for moving the same data."""
+        layout, buckets = self.findings.layout, [one.name for one in self.findings.survey.buckets]
+        kept = {one: find_kept_files(one, buckets, has_plain_files=layout.format == "fs") for one in layout.folders}
+        return replace(self, moves=True, kept=kept, used={one: _folder_disk_usage(one) for one in self.folders})
 
     @cached_property
     def limits(self) -> Limits:
         """The limits of the new cluster. If MinIO's data is moved and the usual free space reserve would take most of
-        the free space, the small reserve of a single-folder server is used."""
+        the free space or would not fit, the small reserve of a single-folder server is used."""
         usual = initial_limits(len(self.folders))
-        is_tight = self.moves and any(2 * one.reserve > one.free for one in self.space_by_file_system(usual))
+        is_tight = self.moves and any(
+            2 * one.reserve > one.free or not one.fits for one in self.space_by_file_system(usual)
+        )
         return initial_limits(1) if is_tight else usual
 
     def space_by_file_system(self, limits: Limits | None = None) -> list[FileSystemSpace]:
         """Return the required, free and reserved space of each file system."""
-        found, storage, folders, limits = self.findings.survey, self.storage, self.folders, limits or self.limits
-        small, large = self._estimate_stored_bytes()
-        rows = _ROW_COPIES * (found.objects * _ROW_BYTES + found.inline_bytes)
-        of_minio = [one for one in folders if os.path.exists(enclosing_minio_folder(one) / MINIO_NAME)]
+        storage, folders, limits = self.storage, self.folders, limits or self.limits
         existing = {folder: next(one for one in (folder, *folder.parents) if one.exists()) for folder in folders}
         usage = {folder: shutil.disk_usage(existing[folder]) for folder in folders}
         groups = defaultdict[object, list[Path]](list)
@@ -150,64 +169,97 @@ class TakeoverPlan:
         spaces, all_bytes = [], max(1, sum(one.total for one in usage.values()))
         for group in groups.values():
             total, _, free = usage[group[0]]
-            free += sum(map(_folder_disk_usage, group)) if self.has_copies else 0
+            if used := sum(self.used.get(one, 0) for one in group):
+                free += used + _RESTART_TOLERANCE_BYTES
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
-            for_small, for_large = share * small + len(group) * rows, share * large
-            # While MinIO's data is being moved, the copies of small objects may need space before the removal of large
-            # objects frees any, or vice versa.
-            if self.moves:
-                freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
-                for_small = max(0, for_small - freed_share * found.freed_small)
-                for_large = max(0, for_large - freed_share * found.freed_large)
-                for_large += share * storage.overhead_factor * found.largest_key[0]
             reserve = max(limits.disk_reserve_bytes, limits.free_bytes_min, total * limits.free_percent_min / 100)
-            needed = int(for_small + for_large) + len(group) * _METADATA_BASE_BYTES
+            per_byte = share * max(storage.copies, storage.overhead_factor), share * storage.overhead_factor
             spaces.append(
-                FileSystemSpace(
-                    tuple(group), needed, free, int(reserve), share * max(storage.copies, storage.overhead_factor)
-                )
+                FileSystemSpace(tuple(group), self._needed_bytes(group, share), free, int(reserve), *per_byte)
             )
         return spaces
 
-    def _estimate_stored_bytes(self) -> tuple[float, float]:
-        """Return the total disk space that the small versions and the large versions will take."""
-        found, storage = self.findings.survey, self.storage
-        kept = 1 - found.saved_bytes / found.bytes if "compress" in self.findings.settings and found.bytes else 1
-        large, (data, parity) = found.bytes - found.small_bytes, storage.coding or (1, 0)
-        chunks, padding = large // CHUNK_BYTES, -(CHUNK_BYTES // data) % _BLOCK_BYTES
-        extra = parity * (chunks * padding + found.large_parts * _BLOCK_BYTES // 2)
-        extra += (chunks + found.large_parts) * max(data + parity, storage.copies) * _FILE_BYTES
-        return kept * (
-            found.small_bytes - found.inline_bytes
-        ) * storage.copies, kept * large * storage.overhead_factor + extra
+    def _needed_bytes(self, group: Sequence[Path], share: float) -> int:
+        """Return the free space that the folders of one file system need, if they get `share` of all chunks."""
+        found, drives = self.findings.survey, [*map(enclosing_minio_folder, group)]
+        kept = [self.kept[one] for one in drives if one in self.kept]
+        for_copy = 0.0
+        for_move = share * self.storage.overhead_factor * found.largest_key[0]
+        for_move += sum(one.bytes_by_reason.total() for one in kept)
+        for kind, totals in found.contents.items():
+            rows = totals.versions * _ROW_BYTES + (totals.bytes if kind.size_class == "inline" else 0)
+            stored = share * self._estimate_chunk_bytes(kind, totals) + len(group) * _ROW_COPIES * rows
+            for_copy += stored
+            for_move += max(0, stored - totals.freed_bytes * len(kept) / max(1, len(self.kept)))
+        markers = found.objects - sum(one.versions for one in found.contents.values())
+        metadata = len(group) * (_METADATA_BASE_BYTES + markers * _ROW_COPIES * _ROW_BYTES)
+        return int(min(for_move, for_copy) if self.moves else for_copy) + metadata
 
-    def describe_space_shortage(self) -> str:
-        """Return an explanation with advice if MinIO's data does not fit into the free space, and otherwise an empty
-        string."""
+    def _estimate_chunk_bytes(self, kind: ContentKind, totals: ContentTotals) -> float:
+        """Return the space that the chunks of these versions will take on all disks together."""
+        storage, size = self.storage, totals.bytes
+        if kind.is_compressed and not kind.is_encrypted and self.findings.settings.get("compress"):
+            size = min(size, totals.stored_bytes)
+        if kind.size_class != "large":
+            return size * storage.copies if kind.size_class == "small" else 0
+        data, parity = storage.coding or (1, 0)
+        chunks, padding = totals.bytes // CHUNK_BYTES, -(CHUNK_BYTES // data) % _BLOCK_BYTES
+        extra = parity * (chunks * padding + totals.parts * _BLOCK_BYTES // 2)
+        extra += (chunks + totals.parts) * max(data + parity, storage.copies) * _FILE_BYTES
+        return size * storage.overhead_factor + extra
+
+    @property
+    def fits(self) -> bool:
+        """Whether the data fits on every file system."""
+        return all(one.fits for one in self.space_by_file_system())
+
+    @property
+    def depends_on_freed_space(self) -> bool:
+        """Whether this is a move that needs the space of MinIO's files, because a copy would not fit."""
+        return self.moves and not all(one.fits for one in replace(self, moves=False).space_by_file_system(self.limits))
+
+    def find_obstacle(self) -> Refused | None:
+        """Return the error that prevents the takeover, or None.
+
+        Its code is NoRoom if the data does not fit, NothingFreed if a move would fit but for files that it cannot free,
+        and BadFolder if a move cannot lock MinIO out.
+        """
+        for file in (drive / FORMAT_FILE for drive in self.kept):
+            if not can_delete(file):
+                advice = "Mount the drive for writing, and run Trilith as the user who owns MinIO's files"
+                return Refused("BadFolder", f"a move must replace {file}, which this user cannot do. {advice}")
         if not (shortages := "; ".join(str(one) for one in self.space_by_file_system() if not one.fits)):
-            return ""
+            return None
         elsewhere = "free or add space, or start Trilith on other drives and run `trilith import minio FOLDER...`"
+        if not self.moves:
+            advice = f"A move ({TAKEOVER_MODE_VARIABLE}=move) would not fit either. To continue, {elsewhere}"
+            if (obstacle := self.as_move().find_obstacle()) is None:
+                advice = (
+                    f"With {TAKEOVER_MODE_VARIABLE}=move the data fits, because a move deletes MinIO's files of each "
+                    "key once it is safely stored in Trilith. After a move you cannot simply switch back to MinIO's "
+                    f"image, and a rollback requires `trilith export s3`. Alternatively, {elsewhere}"
+                )
+            elif obstacle.code != "NoRoom":
+                advice = f"A move ({TAKEOVER_MODE_VARIABLE}=move) is not possible either: {obstacle.message}"
+            problem = "there is not enough space to copy the data next to MinIO's files"
+            return Refused("NoRoom", f"{problem}: {shortages}. {advice}")
+        problem = f"there is not enough space to move the data: {shortages}"
+        if replace(self, kept={drive: KeptFiles() for drive in self.kept}).fits:
+            kept = escape_for_terminal("; ".join(islice(self._describe_kept_files(), _KEPT_SHOWN)))
+            advice = "Delete the snapshots or links, or correct the permissions"
+            return Refused(
+                "NothingFreed", f"{problem}. A move cannot free {kept}. {advice}. Alternatively, {elsewhere}"
+            )
         size, key = self.findings.survey.largest_key
-        if self.moves:
-            why = (
-                f"The data may take more space in Trilith, and the largest key ({escape_for_terminal(key)}, "
-                f"{human_bytes(size)}) is temporarily stored twice"
-            )
-            return f"there is not enough space to move the data: {shortages}. {why}. Either {elsewhere}"
-        advice = f"A move ({TAKEOVER_MODE_VARIABLE}=move) would not fit either. To continue, {elsewhere}"
-        if all(one.fits for one in replace(self, moves=True).space_by_file_system()):
-            advice = (
-                f"With {TAKEOVER_MODE_VARIABLE}=move the data fits, because a move deletes MinIO's files of each key "
-                "once it is safely stored in Trilith. After a move you cannot simply switch back to MinIO's image, "
-                f"and a rollback requires `trilith export s3`. Alternatively, {elsewhere}"
-            )
-        return f"there is not enough space to copy the data next to MinIO's files: {shortages}. {advice}"
+        why = (
+            f"The data may take more space in Trilith, and the largest key ({escape_for_terminal(key)}, "
+            f"{human_bytes(size)}) is temporarily stored twice"
+        )
+        return Refused("NoRoom", f"{problem}. {why}. Either {elsewhere}")
 
-    def require_enough_free_space(self) -> None:
-        """Check that the data fits, and raise Refused (NoRoom) if it does not."""
-        if lack := self.describe_space_shortage():
-            raise Refused("NoRoom", f"{lack}. MinIO's files are unchanged")
+    def _describe_kept_files(self) -> Iterator[str]:
+        return (phrase for one in self.kept.values() for phrase in one.describe())
 
     @property
     def title(self) -> str:
@@ -227,13 +279,17 @@ class TakeoverPlan:
             f"{f'erasure-coded {storage.coded}' if storage.coding else plural(storage.copies, 'copy', 'copies')}"
         )
         yield from (f"space     {one}" for one in self.space_by_file_system())
+        yield from (f"not freed {phrase}" for phrase in self._describe_kept_files())
+        if (
+            hidden := [str(drive) for drive, one in self.kept.items() if one.unverified]
+        ) and self.depends_on_freed_space:
+            yield f"snapshots are not visible in {', '.join(hidden)}; the move tests for them before it locks MinIO out"
         yield (
             f"time      about {human_seconds(found.estimated_import_s * (1 + self.moves) + 10)}; "
             "clients get 503 until then"
         )
 
 
-@cache
 def _folder_disk_usage(folder: Path) -> int:
     files = (os.path.join(below, name) for below, _, names in os.walk(folder) for name in names)
     return sum(os.lstat(file).st_blocks * 512 for file in files)
@@ -274,11 +330,16 @@ def describe_losses(losses: ReportedItems) -> str:
     return format_section("cannot be carried over:", lines + [f"and {more:,} more"] * bool(more))
 
 
+def accepted_loss_count() -> int:
+    """Return the number of MinIO's items whose loss the user has accepted."""
+    given = os.environ.get(ACCEPT_LOSSES_VARIABLE, "")
+    return int(given) if given.isdecimal() else 0
+
+
 def require_losses_accepted(losses: ReportedItems, *, is_moved: bool = False) -> None:
     """Check that the user has accepted that some of MinIO's items cannot be imported. Raises Refused (WouldLoseData)
     unless TRILITH_ACCEPT_LOSSES is at least their number."""
-    given = os.environ.get(ACCEPT_LOSSES_VARIABLE, "")
-    if losses.count > (int(given) if given.isdecimal() else 0):
+    if losses.count > accepted_loss_count():
         state = (
             "Everything else has been moved, and MinIO's files of these items are kept"
             if is_moved

@@ -36,7 +36,6 @@ from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import unquote_plus
 
 import msgspec
 import trio
@@ -44,7 +43,6 @@ from msgspec.structs import replace
 
 from api.client.endpoint import local_root_connection_settings
 from api.client.http import http_status_of
-from api.client.s3 import S3Client, s3_path
 from api.client.terminal import print_message
 from api.host.folders.folder_set import FolderSet, require_write_permission
 from api.host.run import open_folders, run_host
@@ -67,8 +65,14 @@ from api.migration.minio.drives.volume import Volume
 from api.migration.minio.drives.volume_import import VolumeImportResult, import_scanned_drives
 from api.migration.minio.server.steps import store_notification_targets
 from api.migration.minio.takeover.child import run_in_child_process
+from api.migration.minio.takeover.failed_copies import free_failed_copies
 from api.migration.minio.takeover.findings import MinioDataAndSettings, read_minio_data_and_settings
-from api.migration.minio.takeover.move import STOP_MINIO_ADVICE, MinioKeyRemover, require_minio_stopped
+from api.migration.minio.takeover.move import (
+    STOP_MINIO_ADVICE,
+    MinioKeyRemover,
+    require_minio_stopped,
+    require_no_hidden_snapshots,
+)
 from api.migration.minio.takeover.plan import (
     TakeoverPlan,
     describe_losses,
@@ -84,7 +88,7 @@ from api.runtime.server.certificates import ReloadingCertificate
 from api.runtime.server.sockets import bind
 from cluster.config import FILE_NAME, Config, TakeoverConfig, load
 from cluster.disk import write_file
-from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable, suppress_refused
+from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.local.endpoints import STARTING_FILE, Endpoints
 from cluster.local.sections import edit_config
 from cluster.local.settings import change_settings
@@ -106,6 +110,10 @@ _RETRIES, _RETRY_S = 5, 10.0  # the pause between retries is longer than a leade
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _RETRY_AFTER_S = 5
+
+_FULL_DRIVE_ADVICE = (
+    "; free some space, delete any snapshot that was taken during the takeover, and restart the server to resume"
+)
 
 
 class _CopyComplete(Refused):
@@ -130,6 +138,8 @@ class Takeover:
     variables: dict[str, str]
     certificate: tuple[str, str] | None
     create: Callable[..., None]
+    _checked_plan: TakeoverPlan | None = None
+    _move: MinioKeyRemover | None = None
 
     def run(self) -> None:
         """Run the takeover, and return when the cluster may start serving. A signal exits the process. Raises
@@ -184,8 +194,8 @@ class Takeover:
     def _print_and_check_plan(self, planned: TakeoverPlan) -> TakeoverPlan:
         """Print a plan, check that it may be carried out, and return it.
 
-        Raises Refused if the data does not fit (NoRoom), the losses are not accepted (WouldLoseData), or MinIO is
-        running (MinioChanged).
+        Raises the error of `TakeoverPlan.find_obstacle`, and Refused if the losses are not accepted (WouldLoseData) or
+        MinIO is running (MinioChanged).
         """
         found = self._survey
         _print_sections(
@@ -193,10 +203,12 @@ class Takeover:
             format_section("notes:", found.notes),
             describe_losses(found.losses),
         )
-        planned.require_enough_free_space()
+        if obstacle := planned.find_obstacle():
+            raise Refused(obstacle.code, f"{obstacle.message}. MinIO's files are unchanged")
         require_losses_accepted(found.losses)
         if planned.moves:
             require_minio_stopped(self._volume.layout.folders)
+        self._checked_plan = planned
         return planned
 
     def _copy_or_move_data(self, folders: FolderSet, state: TakeoverConfig) -> None:
@@ -210,24 +222,28 @@ class Takeover:
             print_message(
                 f"resuming the move; {plural(earlier.versions, 'version')} ({human_bytes(earlier.bytes)}) already moved"
             )
-        planned = TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=True)
+        planned = TakeoverPlan.from_findings(self._findings, self.spec.folders, self.spec.copies, moves=False)
         moves = earlier is not None or (state.moves if asks_move is None else asks_move)
+        values = {key: value for key, value in self._findings.settings.items() if key != _AUTO_ENCRYPTION}
+        # Each start checks a move again until MinIO is locked out, because a snapshot may have been taken meanwhile.
+        if moves and earlier is None:
+            checked = self._checked_plan or self._print_and_check_plan(planned.as_move())
+            require_no_hidden_snapshots(checked)
+            # The cluster may have been created for a copy, with a larger reserve than this plan has assumed.
+            values |= {f"limits.{name}": value for name, value in msgspec.to_builtins(checked.limits).items()}
         # The user may switch between copying MinIO's data and moving it until the first of MinIO's files is removed.
         if moves != state.moves:
-            if moves and earlier is None:
-                self._print_and_check_plan(dataclasses.replace(planned, has_copies=True))
             _save_takeover_state(folders, state := replace(state, moves=moves))
-        values = {key: value for key, value in self._findings.settings.items() if key != _AUTO_ENCRYPTION}
         config = change_settings(load(folders.base / FILE_NAME), values, write=True)
         write_stored_variables(config, self._findings.stored)
         folders.refresh(trusts_base=True)
-        self._previous_journal, self._move = earlier or MoveJournal(), None
+        self._previous_journal = earlier or MoveJournal()
         if state.moves:
             working = [one.path for one in folders.used_folders if not one.problem]
             spaces = dataclasses.replace(planned, folders=working).space_by_file_system(config.limits)
             safe = partial(self._verify_copies, folders)
             unchanged = partial(self._require_minio_unchanged, state)
-            self._move = MinioKeyRemover(self._volume, earlier, spaces, self._survey.bytes, safe, unchanged)
+            self._move = MinioKeyRemover(config, self._volume, earlier, spaces, safe, unchanged)
         outcome = self._copy_data_using_private_ports(folders)
         if self._move is None:
             self._require_minio_unchanged(state)
@@ -268,17 +284,20 @@ class Takeover:
 
     def _copy_data_with_retries(self, config: Config, endpoints: Endpoints) -> None:
         """Copy the data, and raise `_CopyComplete` when it is complete. A failed attempt is retried, because a drive or
-        a process may fail briefly during hours of copying."""
-        for _ in range(_RETRIES):
+        a process may fail briefly during hours of copying. Only a move retries on a full drive, because each of its
+        attempts first frees the space of failed copies."""
+        failures = moved = 0
+        while True:
             try:
                 raise _CopyComplete(self._attempt_data_copy(config, endpoints))
             except (Unavailable, OutcomeUnknown) as error:
-                if http_status_of(error) == "507":
-                    error.message += "; free some space and restart the server to resume the copy"
+                before, moved = moved, self._move.journal.versions if self._move and self._move.journal else 0
+                failures, is_full = 1 if moved > before else failures + 1, http_status_of(error) == "507"
+                if failures > _RETRIES or (is_full and not self._move):
+                    error.message += _FULL_DRIVE_ADVICE if is_full else ""
                     raise
                 time.sleep(_RETRY_S)
                 print_message(f"retrying after an error: {error.message}")
-        raise _CopyComplete(self._attempt_data_copy(config, endpoints))
 
     def _attempt_data_copy(self, config: Config, endpoints: Endpoints) -> VolumeImportResult:
         found, report, said_at = self._survey, Report(), -math.inf
@@ -294,6 +313,10 @@ class Takeover:
                     print_message(f"{'moving' if self._move else 'copying'}: {line}")
 
         show(f"0 of {plural_with_commas(found.objects, 'object')}")
+        if self._move:
+            self._move.free_failed_copies()
+        else:  # a copy has enough space to resume its multipart uploads
+            free_failed_copies(config, aborts_uploads=False)
         store_notification_targets(self._findings.targets, config, endpoints)
         access, operator = (
             local_root_connection_settings(config, endpoints.object),
@@ -310,12 +333,9 @@ class Takeover:
                 report,
                 root=access.access_key,
                 before_objects=self._require_consent_before_move,
+                before_read=self._move.make_space_for_copy if self._move else None,
             )
-        with S3Client(access) as client:
-            for bucket in found.buckets:
-                # A bucket that is missing or has an invalid name is already reported as lost.
-                with suppress_refused("NoSuchBucket", "InvalidBucketName"):
-                    _abort_uploads(client, bucket.name)
+        free_failed_copies(config, aborts_uploads=True)
         return outcome
 
     def _require_consent_before_move(self, losses: ReportedItems) -> None:
@@ -396,15 +416,6 @@ def _print_sections(*texts: str) -> str:
     if text := "\n".join(filter(None, texts)):
         print_message(text)
     return text
-
-
-def _abort_uploads(client: S3Client, bucket: str) -> None:
-    """Abort all unfinished multipart uploads in a bucket. An interrupted run may have started uploads that are missing
-    from the import record."""
-    while uploads := [*client.get_xml(s3_path(bucket), {"uploads": "", "encoding-type": "url"}).all("Upload")]:
-        for one in uploads:
-            path = s3_path(bucket, unquote_plus(one.value("Key") or ""))
-            client.call("DELETE", path, query={"uploadId": one.value("UploadId") or ""}).body()
 
 
 @contextmanager

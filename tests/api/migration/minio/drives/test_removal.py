@@ -69,6 +69,20 @@ def test_nothing_is_removed_again_that_minio_may_have_written_since(drives):
     assert replay_removal_journals(drives) == MoveJournal(versions=1)
 
 
+def test_a_damaged_journal_does_not_stop_the_move(drives):
+    lock_minio_out_of_drives(drives)
+    for drive in drives:
+        (drive / JOURNAL_FILE).write_bytes(bytes(20))
+    assert replay_removal_journals(drives) == MoveJournal()
+
+
+def test_a_file_that_cannot_be_removed_does_not_stop_the_move(drives):
+    before, journal = names(drives), journal_for(drives, "a", 1)
+    folder = "plain"  # unlinking a folder fails, even for root
+    remove_moved_batch_files(drives, msgspec.structs.replace(journal, files=[folder, "x" * 300, *journal.files]))
+    assert names(drives) == before - {"a"}
+
+
 def test_closed_drives_can_be_read_and_opened_again(drives):
     before, format_file = (
         compute_minio_data_fingerprint(Volume(drives, VARIABLES)),

@@ -10,8 +10,10 @@ from click.testing import CliRunner
 
 from api.cli.main import main
 from api.migration.minio import run_server as command
+from api.migration.minio.drives.removal import is_minio_locked_out
 from api.migration.minio.drives.volume_import import VolumeImportResult
-from api.migration.minio.takeover import steps
+from api.migration.minio.takeover import move, steps
+from api.migration.minio.takeover.plan import TakeoverPlan
 from cluster.config import FILE_NAME, load
 from cluster.errors import Unavailable
 from cluster.local import create
@@ -90,6 +92,13 @@ def test_a_refused_plan_writes_nothing(volume, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     assert re.search(r"NoRoom: .* MiB are missing", volume.start(1))
     assert not volume.inner.exists()
+
+
+def test_a_hidden_snapshot_stops_a_move_before_minio_is_locked_out(volume, monkeypatch):
+    monkeypatch.setattr(TakeoverPlan, "depends_on_freed_space", True)
+    monkeypatch.setattr(move, "does_replacing_files_free_space", lambda *_: False)
+    assert "NothingFreed" in volume.start(1, TRILITH_TAKEOVER="move")
+    assert (volume.copies, is_minio_locked_out(volume.drive)) == (0, False)
 
 
 def test_the_end_survives_damage_and_nothing_is_copied_again(volume):
