@@ -208,10 +208,10 @@ class SmallVolume:
 
 
 @pytest.mark.sample(
-    "1-copying an encrypted object",
+    "1-reading an encrypted object back",
     "1-after a failed upload",
     "1-removing the versions around a damaged one",
-    "4-creating the cluster",
+    "4-copying an encrypted object",
     rest="soak",
 )
 @pytest.mark.parametrize("point", KILL_POINTS)

@@ -195,6 +195,8 @@ class Import:
         """
         known, self._results_by_bucket = self._results_by_bucket, {}
         self.workers.reset()
+        if self.mover is not None:
+            self._remove_earlier_copies_from_source(names := [*names])
         self.report.begin_pass()
         for name in names:
             try:
@@ -217,6 +219,21 @@ class Import:
         self.report.differences = [*self._settings.differences]
         self.completed_passes += 1
 
+    def _remove_earlier_copies_from_source(self, names: Iterable[str]) -> None:
+        """Remove from the source the versions that an interrupted run has already copied. Their space must be free
+        before anything else is copied, such as an earlier key that has failed before."""
+        for name in names:
+            try:
+                if get_versioning(self.target, name) is not None:
+                    with Inventory(self.source, name) as inventory:
+                        try:
+                            self._import_bucket(inventory, _BucketResults(ObjectCounts(), []), only_removes=True)
+                        finally:
+                            self.workers.reset()
+            except TrilithError as error:  # the import pass reports an error that affects only this bucket
+                if is_fatal_for_import(error):
+                    raise
+
     def _keys_to_compare(
         self, name: str, known: _BucketResults | None, changed: Mapping[str, str] | None
     ) -> dict[str, AddedVersion | None] | None:
@@ -225,7 +242,7 @@ class Import:
             return None
         return self.tally.pop_keys_to_compare(name, changed, max(_INDIVIDUAL_KEYS_LIMIT_MIN, known.total.source // 10))
 
-    def _import_bucket(self, inventory: Inventory, findings: _BucketResults) -> None:
+    def _import_bucket(self, inventory: Inventory, findings: _BucketResults, *, only_removes: bool = False) -> None:
         name, state = inventory.bucket, inventory.state
         current = get_versioning(self.target, name)
         if current is None:
@@ -274,6 +291,13 @@ class Import:
                 switch("Enabled")
                 is_enabled = True
 
+        if only_removes:
+            copied = (each for each in self._compare_source_with_cluster(inventory, tags=True) if each.target)
+            for each in self._yield_keys_and_remove_copied_batches(
+                inventory, copied, SmallObjectBatcher(lambda _: None)
+            ):
+                self._submit_tag_and_lock_checks(inventory, each, copier, has_lock=has_lock)
+            return
         self._copy_objects(inventory, findings, copier, before_change, has_lock=has_lock)
         if is_enabled:
             switch("Suspended")

@@ -96,7 +96,9 @@ class DriveClient(DirectClient):
         if "tagging" in query:
             return DirectResponse({}, [tagging_document(reading.object.tags)])
         response = reading.respond(query, options.get("headers") or {})
-        if self._before_read and method == "GET":
+        if method == "HEAD":
+            return DirectResponse(dict(response.headers.raw_items()))
+        if self._before_read:
             self._before_read(int(response.headers["Content-Length"]))
         return response
 

@@ -11,7 +11,8 @@ rules ensure that:
    be deleted (`api.migration.minio.drives.kept_files`). The plan requires free space for a copy of those files. If a
    file system does not reveal its snapshots, the move tests that file system first.
 4. A failed or interrupted copy keeps no space. Its chunks and uploads are deleted at each start, after a batch with
-   failures, and before a copy that would otherwise not fit (`api.migration.minio.takeover.failed_copies`).
+   failures, and before a copy that would otherwise not fit (`api.migration.minio.takeover.failed_copies`). After a
+   restart, the originals of finished copies are removed before anything else is copied.
 5. Damage needs no space beyond the plan. If one version of a key cannot be copied, MinIO keeps that version and the
    key's metadata file, and the data folders of the copied versions are removed. Only the small versions that MinIO
    stores inside the metadata file remain in both stores.
