@@ -31,24 +31,28 @@ def list_buckets(store):
     return {one.value("Name") for one in store.must("GET", "/").tree.find("Buckets").children}
 
 
-def list_entries(store, bucket, prefix=""):
+def list_entries(store, bucket):
     """The key, the version id and whether it is a delete marker, for each listed version. The id is None in a store
     without versions."""
-    response = store.send("GET", f"/{bucket}", {"versions": "", "prefix": prefix})
+    response = store.send("GET", f"/{bucket}", {"versions": ""})
     if response.status == 501:
-        response = store.must("GET", f"/{bucket}", {"list-type": "2", "prefix": prefix})
+        response = store.must("GET", f"/{bucket}", {"list-type": "2"})
     assert (response.status, response.value("IsTruncated")) == (200, "false"), response
     entries = [one for one in response.tree.children if one.name in ("Version", "DeleteMarker", "Contents")]
     entries.sort(key=lambda one: (one.value("IsLatest") == "true", one.value("LastModified")), reverse=True)
     return [(one.value("Key"), one.value("VersionId"), one.name == "DeleteMarker") for one in entries]
 
 
-def read_bucket(store, bucket, keys, web=None):
-    """`keys` are read even if the store's listing hides them."""
+def read_bucket(store, bucket, known=(), web=None):
+    """`known` has version ids by key, newest first. They are read even if the store's listing hides their key."""
     entries, objects, public = list_entries(store, bucket), {}, set()
-    for key in {*keys} - {one[0] for one in entries}:
-        if any(key.startswith(f"{one[0]}/") for one in entries):  # MinIO does not list `a/b` if `a` exists
-            entries += [one for one in list_entries(store, bucket, key) if one[0] == key]
+    listed = {one[0] for one in entries}
+    for key in {*known} - listed:
+        if any(key.startswith(f"{one}/") for one in listed):  # MinIO does not list `a/b` if `a` exists
+            current = store.send("HEAD", f"/{bucket}/{key}").headers.get("x-amz-version-id")
+            for version_id in dict.fromkeys(filter(None, [current, *known[key], "null"])):
+                status = store.send("HEAD", f"/{bucket}/{key}", {"versionId": version_id}).status
+                entries += [(key, version_id, status == 405)] if status in (200, 405) else []
     current = store.must("GET", f"/{bucket}", {"list-type": "2"}).texts("Contents")
     folders = {key for key in current if key.endswith("/")} - {one[0] for one in entries}
     entries += [(key, None, False) for key in folders]  # SeaweedFS omits some folders from its listing of versions

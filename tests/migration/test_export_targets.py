@@ -57,4 +57,4 @@ def test_a_store_without_versions_gets_the_current_objects_and_the_count_covers_
         assert (report["sent"], report["present"], report["in_cluster"], report["errors"]) == (sent, 3, 4, {})
     here.must("DELETE", "/photos/dog")
     assert export(here, target.store, "--delete", "--yes", code=8)["deleted"] == 1
-    assert contents(read_bucket(target.store, "photos", ())) == {("cat", b"new")}
+    assert contents(read_bucket(target.store, "photos")) == {("cat", b"new")}

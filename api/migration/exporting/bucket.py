@@ -1,40 +1,34 @@
-"""Plans and runs the export of one bucket, or its removal from the target.
+"""Plans and runs the export of one bucket.
 
 An export first closes the target's bucket if this cluster is less open. It then removes versions, sends versions,
 compares both stores again, applies the settings, and checks with anonymous requests that nothing private is public.
 """
 
-import contextlib
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import replace
 from functools import cache, cached_property, partial
 
 from api.client.s3 import s3_path
-from api.client.s3_writes import why_original_headers_unsupported
 from api.migration.exporting import exposure
 from api.migration.exporting.comparison import BucketComparison, ComparedKey
 from api.migration.exporting.difference import Placement, has_same_id_and_date
-from api.migration.exporting.encryption import TargetEncryption
-from api.migration.exporting.features import TargetFeatures, get_target_versioning, lists_versions
-from api.migration.exporting.keys import ObjectKeyExporter, why_lock_stays, why_not_overwrite
+from api.migration.exporting.features import get_target_versioning, lists_versions
+from api.migration.exporting.keys import ObjectKeyExporter, why_not_overwrite
 from api.migration.exporting.options import Consent
-from api.migration.exporting.provenance import Provenance
-from api.migration.exporting.results import BucketPlan, ExportReport, Plan
+from api.migration.exporting.results import BucketPlan, Plan
 from api.migration.exporting.settings import BucketSettingsExporter, fetch_target_setting, read_public_acl_grants
-from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind
-from api.migration.exporting.wanted_settings import WantedSettings, only_denials
+from api.migration.exporting.target_bucket import ExportContext, TargetBucket, select_null_markers
+from api.migration.exporting.wanted_settings import WantedSettings
 from api.migration.importing.alignment import copy_record_id, lost_features_record_id, source_record_id
 from api.migration.importing.buckets import LOST_IDS_FEATURE
 from api.migration.importing.inventory import Inventory
-from api.migration.importing.listing import NULL, Version, Versions
-from api.migration.importing.metadata import fetch_active_lock
+from api.migration.importing.listing import Version
 from api.migration.importing.report import ObjectCounts, ReportedItems
-from api.migration.importing.source_settings import LOCK, has_object_acls
+from api.migration.importing.source_settings import has_object_acls
 from api.migration.importing.transfer import WorkerClients
-from api.migration.importing.workers import Workers
 from api.protocols.s3.auth.signer import DEFAULT_REGION
 from api.protocols.s3.protocol import xml
-from cluster.errors import Refused, TrilithError, suppress_refused
+from cluster.errors import Refused, suppress_refused
 from cluster.text import plural
 
 _SSE_C_MESSAGE = "a version of this object is encrypted with a client's key (SSE-C), so only that client can copy it"
@@ -47,184 +41,7 @@ _OLDER_VERSIONS_MESSAGE = (
 )
 
 
-@dataclass(frozen=True, slots=True)
-class ExportContext:
-    """What the exports of all buckets share. `store` is the kind of the target, and `restricted_keys` lists the KMS
-    keys whose restrictions the target cannot enforce. `exports_users` means that the users are exported too."""
-
-    source: ClusterClient
-    target: TargetClient
-    store: TargetKind
-    provenance: Provenance
-    report: ExportReport
-    workers: Workers
-    restricted_keys: frozenset[str]
-    exports_users: bool
-    is_dry_run: bool
-
-
-class _TargetBucket:
-    """The operations on one bucket of the target that both an export and a removal need."""
-
-    def __init__(self, context: ExportContext, consent: Consent) -> None:
-        self._context, self._consent, self._name = context, consent, consent.bucket
-        self._source, self._target, self._report = context.source, context.target, context.report
-        self._provenance, self._workers = context.provenance, context.workers
-        self._features = TargetFeatures(self._name, context.store)
-
-    def _detect_kind(self) -> TargetKind:
-        """Return whether the export may set the ids and dates of versions in the existing bucket, and how."""
-        if self._context.store == "minio":
-            return "minio"
-        return "plain" if why_original_headers_unsupported(self._target, self._name) else "trilith"
-
-    def _compare(
-        self, here: Inventory | None, kind: TargetKind, placement: Placement, *, exists: bool = True
-    ) -> BucketComparison:
-        stores = self._source, self._target, self._provenance.record, self._features
-        return BucketComparison(*stores, self._name, here, kind, placement, exists, self._context.is_dry_run)
-
-    def _has_lock(self) -> bool:
-        return b"Enabled" in fetch_target_setting(self._target, self._name, LOCK)
-
-    def _make_key_exporter(self, comparison: BucketComparison, **flags: bool) -> ObjectKeyExporter:
-        context, name = self._context, self._name
-        is_versioned = bool(get_target_versioning(self._target, name)) and lists_versions(self._target, name)
-        return ObjectKeyExporter(
-            self._consent,
-            comparison.kind,
-            comparison.placement,
-            self._provenance,
-            self._report,
-            self._features,
-            TargetEncryption(self._features, context.restricted_keys, allows_plain=self._consent.options.allows_plain),
-            target_is_versioned=is_versioned,
-            target_has_lock=self._has_lock(),
-            **flags,
-        )
-
-    def _split_surplus(self, found: ComparedKey) -> tuple[Versions, dict[Version, str]]:
-        """Split the versions that exist only at the target into those to remove, and those that stay, with reasons."""
-        removed, kept = [], dict[Version, str]()
-        for copy in found.difference.surplus:
-            is_own = self._consent.covers_foreign or self._provenance.had_version(self._name, copy, found.copied)
-            if why := self._consent.why_not_remove(is_own=is_own):
-                kept[copy] = why
-            elif copy.marker and any(not one.marker for one in kept):
-                kept[copy] = "this delete marker hides a version that stays"
-            else:
-                removed.append(copy)
-        return tuple(removed), kept
-
-    def _add_surplus_to_plan(self, found: ComparedKey, plan: Plan, *, has_lock: bool) -> int:
-        """Add the versions that exist only at the target to a plan. Return how many of them `--delete` keeps."""
-        kept = self._split_surplus(found)[1] if self._consent.options.deletes else {}
-        for copy in found.difference.surplus:
-            if has_lock and self._consent.options.deletes and not copy.marker and copy not in kept:
-                with contextlib.suppress(Refused):  # the removal reports a version whose lock cannot be read
-                    why = why_lock_stays(fetch_active_lock(self._target, self._name, copy), self._consent)
-                    kept |= {copy: why} if why else {}
-            if copy in kept:
-                plan.kept.add(self._describe(copy), kept[copy])
-            else:
-                plan.surplus_versions.add(self._describe(copy), f"last modified {copy.modified}")
-        return len(kept)
-
-    def _add_bypass_to_plan(self, plan: Plan, *, has_lock: bool) -> None:
-        if has_lock and self._consent.bypasses_locks:
-            label = f"legal holds and governance retentions in {self._name}"
-            plan.weakened[label] = "are lifted or shortened where this cluster does not have them"
-
-    def _describe(self, copy: Version) -> str:
-        return f"{self._name}/{copy.key} version {copy.version_id}"
-
-    def _remove_surplus(
-        self, comparison: BucketComparison, keys: ObjectKeyExporter, before_null_marker: Callable[[], object]
-    ) -> None:
-        """Remove the versions that exist only at the target, as far as the owner has agreed.
-
-        Newer MinIO releases delete a delete marker with the id `null` only while versioning is suspended. So this step
-        calls `before_null_marker` first, and also removes such a marker if a version is going to replace it.
-        """
-        with self._wait_for_jobs_on_exit():
-            for found in comparison:
-                copies, kept = self._split_surplus(found) if self._consent.options.deletes else ((), {})
-                for copy, why in kept.items():
-                    self._report.kept.add(self._describe(copy), why)
-                if comparison.kind == "minio" and not self._consent.registered_as:
-                    copies += _null_markers(found.difference.replaced.values())
-                    if _null_markers(copies):
-                        before_null_marker()
-                if copies:
-                    self._workers.submit(partial(keys.remove, copies))
-
-    @contextlib.contextmanager
-    def _wait_for_jobs_on_exit(self) -> Iterator[None]:
-        """On exit, wait for the worker jobs that were submitted inside the `with` block."""
-        try:
-            yield
-            self._workers.wait()
-        except TrilithError:
-            self._workers.reset()
-            raise
-
-
-class BucketRemoval(_TargetBucket):
-    """Removes a bucket that exists only at the target, or the versions in it that this cluster once had."""
-
-    def add_to_plan(self, plan: Plan) -> None:
-        """Add the bucket and its versions to a plan."""
-        label, deletes = f"bucket {self._name}", self._consent.options.deletes
-        if not self._may_have_removable_versions():
-            (plan.kept if deletes else plan.surplus).add(
-                label, self._why_bucket_stays() if deletes else "not in this cluster"
-            )
-            return
-        count, kept, has_lock = 0, 0, self._has_lock()
-        for found in self._compare(None, self._detect_kind(), "versions"):
-            count += len(found.target)
-            kept += self._add_surplus_to_plan(found, plan, has_lock=has_lock)
-        self._add_bypass_to_plan(plan, has_lock=has_lock)
-        if why := self._why_bucket_stays() or (kept and f"it keeps {plural(kept, 'version')}"):
-            plan.kept.add(label, why)
-        else:
-            plan.surplus.add(label, f"with {plural(count, 'version')}")
-
-    def run(self) -> None:
-        """Remove what the owner has agreed to, and report the bucket if it stays."""
-        why = self._why_bucket_stays()
-        if self._may_have_removable_versions():
-            if not why:  # the bucket must not stay public if some versions prevent its removal
-                self._revoke_policy_grants()
-            comparison = self._compare(None, self._detect_kind(), "versions")
-            self._remove_surplus(comparison, self._make_key_exporter(comparison), lambda: None)
-            # Some stores delete a bucket together with its objects, so the bucket must be known to be empty.
-            if count := sum(len(found.target) for found in comparison):
-                why = f"it keeps {plural(count, 'version')}"
-            why = why or "; ".join(comparison.notes)
-        if why:
-            self._report.settings.append(f"{self._name}: this bucket exists only at the target: {why}")
-            return
-        self._target.call("DELETE", s3_path(self._name)).body()
-        self._provenance.record.forget_bucket(self._name)
-
-    def _why_bucket_stays(self) -> str:
-        return self._consent.why_not_remove(is_own=self._provenance.had_bucket(self._name))
-
-    def _may_have_removable_versions(self) -> bool:
-        is_known = self._provenance.had_bucket(self._name) or bool(self._provenance.exported_from(self._name))
-        return not self._consent.why_not_remove(is_own=is_known)
-
-    def _revoke_policy_grants(self) -> None:
-        path, policy = s3_path(self._name), fetch_target_setting(self._target, self._name, "policy")
-        if exposure.may_grant_anonymous_access(policy):
-            if denials := only_denials(policy):
-                self._target.send_bytes("PUT", path, denials, {"policy": ""}).body()
-            else:
-                self._target.call("DELETE", path, query={"policy": ""}).body()
-
-
-class BucketExport(_TargetBucket):
+class BucketExport(TargetBucket):
     """Exports the bucket that is called `name_here` in this cluster."""
 
     def __init__(self, context: ExportContext, consent: Consent, name_here: str) -> None:
@@ -284,7 +101,7 @@ class BucketExport(_TargetBucket):
             plan.surplus_versions.add(name, "it is replaced by a different object of this cluster")
 
     def _removes_null_marker(self, found: ComparedKey) -> bool:
-        return bool(_null_markers((*self._split_surplus(found)[0], *found.difference.replaced.values())))
+        return bool(select_null_markers((*self._split_surplus(found)[0], *found.difference.replaced.values())))
 
     def revoke_outdated_grants(self) -> None:
         """Revoke the grants that the target's bucket has from this cluster, and that this cluster has revoked."""
@@ -584,10 +401,6 @@ class BucketExport(_TargetBucket):
             raise Refused(
                 "PublicAtTarget", f"the target served {exposed[0]} without a key, unlike this cluster; {outcome}"
             )
-
-
-def _null_markers(versions: Iterable[Version]) -> Versions:
-    return tuple(one for one in versions if one.marker and one.version_id == NULL)
 
 
 def _sends_older_version(found: ComparedKey) -> bool:

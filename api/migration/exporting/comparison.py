@@ -88,8 +88,11 @@ class BucketComparison:
     def _describe_collision(self, key: str, there: Inventory) -> str:
         """Return why the target cannot store a key next to its other keys, or an empty string.
 
-        A store that maps keys to files cannot have both `a` and `a/b`. SeaweedFS then destroys `a`.
+        Some stores cannot have both `a` and `a/b`. MinIO then stops listing `a/b`, and SeaweedFS destroys `a`.
         """
+        if there.is_minio:
+            hidden = self._find_target_only_key(f"{key}/", there) if _find_first_key(there, key) != key else ""
+            return hidden and f"MinIO would stop listing {hidden!r}, which only the target has"
         if self.kind != "plain":
             return ""
         inventories = [there, *([self.here] if self.here is not None and self.placement == "replace" else [])]
@@ -104,6 +107,12 @@ class BucketComparison:
         if found and self._stores_keys_as_files():
             return f"the target stores keys as files, so it cannot have this key together with {found[0]!r}"
         return ""
+
+    def _find_target_only_key(self, prefix: str, there: Inventory) -> str:
+        key = _find_first_key(there, prefix)
+        while key.startswith(prefix) and self.here is not None and _find_first_key(self.here, key) == key:
+            key = _find_first_key(there, f"{key}\1")
+        return key if key.startswith(prefix) else ""
 
     def _list_target(self) -> Inventory:
         has_versions = self.kind != "plain" or lists_versions(self.target, self.bucket)

@@ -17,7 +17,7 @@ from functools import cached_property
 from api.client.s3 import S3Client
 from api.migration.exporting.takeover import TakenOverData
 from api.migration.importing.alignment import copy_record_id, source_record_id
-from api.migration.importing.listing import Version
+from api.migration.importing.listing import Version, list_buckets_with_dates
 from api.migration.importing.record import CopiedSetting, ImportRecord, import_record_path
 from api.runtime.http.timestamps import parse_iso_ms
 from cluster.errors import Refused, suppress_refused
@@ -72,7 +72,7 @@ class Provenance:
         entry = self.record.get_setting(bucket, _BUCKET)
         return (
             (entry is not None and entry.copy == _CREATED)
-            or any(one.execute("SELECT 1 FROM copied WHERE bucket = ? LIMIT 1", bucket) for one in self._imports)
+            or any(one.has_copies(bucket) for one in self._imports)
             or self._is_taken_over(bucket)
         )
 
@@ -133,6 +133,5 @@ class Provenance:
     @cached_property
     def _creation_dates_ms(self) -> dict[str, int | None]:
         with suppress(Refused):  # the access key may not be allowed to list buckets
-            listed = (one for buckets in self._target.get_xml("/", {}).all("Buckets") for one in buckets.children)
-            return {one.value("Name") or "": parse_iso_ms(one.value("CreationDate") or "") for one in listed}
+            return {name: parse_iso_ms(date) for name, date in list_buckets_with_dates(self._target)}
         return {}

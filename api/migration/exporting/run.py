@@ -25,12 +25,14 @@ from functools import partial
 from api.client.endpoint import ConnectionSettings
 from api.client.http import http_status_of
 from api.client.s3 import S3Client, s3_path
-from api.migration.exporting.bucket import BucketExport, BucketRemoval, ExportContext
+from api.migration.exporting.bucket import BucketExport
 from api.migration.exporting.identities import ClusterIdentities, plan_identities
 from api.migration.exporting.options import Consent, Options
 from api.migration.exporting.provenance import Provenance, open_import_records
+from api.migration.exporting.removal import BucketRemoval
 from api.migration.exporting.results import ExportReport, Plan
 from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind, identify_store, may_be_same_server
+from api.migration.exporting.target_bucket import ExportContext
 from api.migration.exporting.users import MinioUserSync
 from api.migration.importing.buckets import is_fatal_for_import
 from api.migration.importing.listing import is_minio, list_buckets

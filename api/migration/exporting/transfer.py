@@ -17,7 +17,7 @@ from api.migration.importing.alignment import copy_record_id
 from api.migration.importing.checksums import CHECKSUM_MODE_HEADER
 from api.migration.importing.listing import NULL
 from api.migration.importing.metadata import build_copy_headers
-from api.migration.importing.transfer import CopyResult, Transfer, _md5_of_body
+from api.migration.importing.transfer import CopyResult, Transfer, md5_of_body
 from api.protocols.s3.formats.headers import REDIRECT
 from api.protocols.s3.formats.locks import HOLD, MODE
 from api.protocols.s3.protocol import xml
@@ -156,7 +156,7 @@ class ExportTransfer(Transfer):
         checksum = self._part_checksum(query["partNumber"]) if query else {}
         if expected is None and self.target_has_lock and self.kind == "plain" and not checksum:
             # Amazon S3 requires a checksum with each part of a locked object, so read the part twice.
-            expected, first = _md5_of_body(first), again()
+            expected, first = md5_of_body(first), again()
         return super()._put_body(query, headers | checksum, first, again, expected)
 
     @override

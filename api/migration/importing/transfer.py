@@ -238,7 +238,7 @@ class Transfer:
         is_verified = is_md5 or self._checksum is not None or first.headers.get(VERIFIED_HEADER) == "true"
         expected = etag
         if not is_md5:
-            expected = _md5_of_body(first)
+            expected = md5_of_body(first)
             first = self._get_version_from_source()
         headers, lost = self._build_copy_headers(first)
         headers |= self._commit_headers | (self._checksum.header if self._checksum else {})
@@ -393,7 +393,7 @@ class Transfer:
         for number, part in enumerate(parts, 1):
             if number in stored:
                 etags.append(stored[number])
-                md5s.append(_md5_of_body(self._get_version_from_source(part)) if hides_md5 else stored[number])
+                md5s.append(md5_of_body(self._get_version_from_source(part)) if hides_md5 else stored[number])
                 continue
             opened = first if number == 1 else self._get_version_from_source(part)
             if (
@@ -404,7 +404,7 @@ class Transfer:
             ):
                 raise _PartTooSmall
             query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get_version_from_source, part)
-            md5 = _md5_of_body(opened) if hides_md5 else None
+            md5 = md5_of_body(opened) if hides_md5 else None
             etags.append(_etag(self._put_body(query, {}, again() if md5 else opened, again, md5)))
             md5s.append(md5 or etags[-1])
         etag, is_md5 = etag_of_parts(etags), self._is_etag_computed_from_parts(originals, first)
@@ -562,7 +562,7 @@ class _BodyReader:
         return found.hexdigest()
 
 
-def _md5_of_body(response: Response) -> str:
+def md5_of_body(response: Response) -> str:
     """Read an entire response body, and return its MD5."""
     found = hashlib.md5(usedforsecurity=False)
     for piece in response.iter_pieces():

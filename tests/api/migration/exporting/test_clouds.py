@@ -25,7 +25,7 @@ DEFAULT_ENCRYPTION = (
 
 
 def stored(store, bucket="box"):
-    return contents(read_bucket(store, bucket, ()))
+    return contents(read_bucket(store, bucket))
 
 
 @pytest.mark.parametrize("words", [(), ("--delete", "--yes", "--make-equal=box")])
@@ -45,7 +45,7 @@ def test_amazon_gets_checksums_for_locked_parts_and_keeps_its_default_protection
     upload(here, "/box/parts", [b"part"], HOLD)
     with proxy(there, amazon) as target:
         assert [export(here, target, *words)["sent"] for _ in range(2)] == [1, 0]
-    found = read_bucket(there, "box", ())
+    found = read_bucket(there, "box")
     assert found.objects["parts"][0].lock == ("hold",)
     assert ("the public access block", "RestrictPublicBuckets") in found.protections
 
@@ -130,7 +130,7 @@ def test_a_bucket_whose_name_is_taken_is_exported_under_another_name(here, there
         assert "--rename box=NAME" in export(here, target, code=8)["errors"]["box"]
         assert [export(here, target, "--rename", "box=our-box")["sent"] for _ in range(2)] == [1, 0]
         assert export(here, target, "--delete", "--yes", code=8)["deleted"] == 0  # the owner has forgotten --rename
-    assert (list_buckets(there), read_bucket(there, "our-box", ()).public) == ({"our-box"}, {("page", b"page")})
+    assert (list_buckets(there), read_bucket(there, "our-box").public) == ({"our-box"}, {("page", b"page")})
 
 
 @blocking

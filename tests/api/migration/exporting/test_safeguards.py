@@ -11,7 +11,7 @@ from tests.http_response import HttpResponse
 from tests.migration import exporting
 from tests.migration.export_oracle import contents, list_buckets, read_bucket
 from tests.migration.exporting import HOLD, WITH_LOCK, empty_cluster, export, run_command, set_policy, statement
-from tests.migration.filling import put
+from tests.migration.filling import admin, put
 
 pytestmark = pytest.mark.exhaustive
 
@@ -31,7 +31,7 @@ def fill(store, *paths):
 
 
 def keys_in(store, bucket):
-    return {key for key, _ in contents(read_bucket(store, bucket, ()))}
+    return {key for key, _ in contents(read_bucket(store, bucket))}
 
 
 def error_code(report):
@@ -67,7 +67,7 @@ def test_delete_removes_only_what_the_cluster_once_had_unless_the_bucket_is_name
     assert (keys_in(there, "shop"), there.must("GET", "/shop/both").body) == ({"both", "theirs"}, b"their own")
 
     export(here, there, *DELETE, *(f"--make-equal={name}" for name in ("shop", "shared", "theirs")))
-    assert (list_buckets(there), contents(read_bucket(there, "shop", ()))) == ({"shop"}, {("both", b"/shop/both")})
+    assert (list_buckets(there), contents(read_bucket(there, "shop"))) == ({"shop"}, {("both", b"/shop/both")})
 
 
 @blocking
@@ -146,7 +146,7 @@ def protect(here, there):
 @blocking
 def test_the_protections_of_the_target_stay_until_the_owner_names_the_bucket(here, there):
     def protections():
-        return [read_bucket(there, name, ()).protections for name in names]
+        return [read_bucket(there, name).protections for name in names]
 
     names = protect(here, there)
     before = protections()
@@ -184,7 +184,7 @@ def test_private_objects_are_not_sent_into_a_public_bucket(here, there):
     assert report["errors"]["site"].startswith("PublicAtTarget")
     assert (report["present"], report["in_cluster"], keys_in(there, "site")) == (1, 2, set())
     export(here, there, *DELETE, "--make-equal=site")
-    assert (keys_in(there, "site"), read_bucket(there, "site", ()).public) == ({"wages"}, set())
+    assert (keys_in(there, "site"), read_bucket(there, "site").public) == ({"wages"}, set())
 
 
 @pytest.mark.parametrize("prefix", ["/shop/", "/shop/b"])
@@ -213,7 +213,7 @@ def test_a_bucket_is_closed_again_if_the_target_grants_more_than_its_policy_says
     set_policy(here, "site", statement("Allow", "s3:GetObject", "site/*"))
     with proxy(there, list_if_public) as target:
         assert "its grants were revoked" in export(here, target, code=8)["errors"]["site"]
-    assert read_bucket(there, "site", ()).public == set()
+    assert read_bucket(there, "site").public == set()
 
 
 @blocking
@@ -235,3 +235,16 @@ def test_an_older_version_is_never_public_while_it_is_copied(here, there):
             put(here, "/site/page", body)
         export(here, target)
     assert seen == {b"corrected"}
+
+
+@blocking
+def test_a_quota_is_exported_and_a_foreign_quota_stays(here, there):
+    def quota(store, name):
+        return store.must("GET", "/minio/admin/v3/get-bucket-quota", {"bucket": name}).json["size"]
+
+    fill(here, "/ours", "/theirs")
+    fill(there, "/theirs")
+    for store, name, size in ((here, "ours", 1000), (here, "theirs", 2000), (there, "theirs", 3000)):
+        admin(store, "set-bucket-quota", {"bucket": name}, {"size": size, "quotatype": "hard"})
+    [line] = export(here, there, *DELETE, code=8)["left_out"]
+    assert (line.startswith("theirs: the quota"), quota(there, "ours"), quota(there, "theirs")) == (True, 1000, 3000)
