@@ -91,7 +91,7 @@ class Provenance:
 
     def is_store_default(self, bucket: str, name: str, value: str) -> bool:
         """Return whether a setting still has the value with which the target has created the bucket for an export."""
-        entries = (CopiedSetting(source, value) for source in (_PROVISIONAL, _STORE_DEFAULT))
+        entries = (CopiedSetting(_PROVISIONAL, value), CopiedSetting(_STORE_DEFAULT, value))
         return self.record.get_setting(bucket, name) in entries
 
     def had_iam_item(self, kind: str, name: str) -> bool:
