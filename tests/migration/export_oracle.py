@@ -3,7 +3,6 @@
 import json
 import re
 from typing import NamedTuple
-from urllib.parse import quote
 
 from tests.migration.exporting import BLOCK_FLAGS
 
@@ -43,7 +42,7 @@ def list_entries(store, bucket):
     return [(one.value("Key"), one.value("VersionId"), one.name == "DeleteMarker") for one in entries]
 
 
-def read_bucket(store, bucket, known=(), web=None):
+def read_bucket(store, bucket, known=(), *, is_garage=False):
     """`known` has version ids by key, newest first. They are read even if the store's listing hides their key."""
     entries, objects, public = list_entries(store, bucket), {}, set()
     listed = {one[0] for one in entries}
@@ -64,8 +63,9 @@ def read_bucket(store, bucket, known=(), web=None):
         else:
             objects.setdefault(key, []).append(_read_version(store, path, which))
             responses = [anonymous.send("GET", path), anonymous.send("GET", path, which)]
-            responses += [web.fetch(quote(f"/{key}"), headers={"host": f"{bucket}.web.localhost"})] if web else []
             public |= {(key, one.body) for one in responses if one.status == 200}
+    if is_garage and store.send("GET", f"/{bucket}", {"website": ""}).status == 200:
+        public |= {(key, versions[0].body) for key, versions in objects.items()}  # its website serves every object
     if anonymous.send("GET", f"/{bucket}", {"list-type": "2"}).status == 200:
         public.add("the listing")
     is_versioned = any(one[1] not in (None, "null") for one in entries)

@@ -29,6 +29,7 @@ class RealTarget(NamedTuple):
 
     kind: str
     store: Store
+    folder: object
     web: Store | None = None
 
 
@@ -36,7 +37,9 @@ class RealTarget(NamedTuple):
 def real_target(kind, folder):
     with ExitStack() as stack:
         if kind == "trilith":
-            yield RealTarget(kind, stack.enter_context(Service(TRILITH, [folder], VARIABLES, "--apis=1")).ready())
+            yield RealTarget(
+                kind, stack.enter_context(Service(TRILITH, [folder], VARIABLES, "--apis=1")).ready(), folder
+            )
             return
         start, web, region = getattr(other_stores, kind), None, "us-east-1"
         if kind == "garage":
@@ -46,7 +49,7 @@ def real_target(kind, folder):
         store = Store(access.endpoint, (access.access_key, access.secret_key), region)
         for path in ("/ready/x", "/ready"):
             store.must("DELETE", path)
-        yield RealTarget(kind, store, web)
+        yield RealTarget(kind, store, folder, web)
 
 
 @asynccontextmanager

@@ -58,7 +58,7 @@ class Pair:
     the target's owner has set, both by the bucket's name at the target."""
 
     def __init__(self, random, source, target, prefix):
-        self.random, self.source, self.target, self.kind, self.web = random, source, target.store, *target[::2]
+        self.random, self.source, self.target, self.kind = random, source, target.store, target.kind
         self.names = {f"{prefix}-{letter}": f"{prefix}-{letter}" for letter in "ab"[: random.choice([1, 1, 2])]}
         if random.random() < 0.2:
             self.names[f"{prefix}-a"] = f"{prefix}-renamed"
@@ -89,7 +89,10 @@ class Pair:
         if len(self.names) > 1 and (last := [*self.names][-1]) not in self.locked and self.chance(0.4):
             remove_bucket(self.source, last)
             del self.names[last]
-        self.export_and_judge(is_whole, deletes=self.chance(0.7), repeats=True)
+        if self.chance(0.35):  # the owner agrees to everything, so that many exports end with exit code 0
+            self.export_and_judge(is_whole and self.kind != "minio", deletes=True, consent=1, repeats=True)
+        else:
+            self.export_and_judge(is_whole, deletes=self.chance(0.6), repeats=True)
 
     # ---- the source
 
@@ -185,19 +188,22 @@ class Pair:
     def read_target(self):
         names = list_buckets(self.target)
         return {
-            name: read_bucket(self.target, name, self.version_ids[name], self.web) if name in names else ABSENT
+            name: read_bucket(self.target, name, self.version_ids[name], is_garage=self.kind == "garage")
+            if name in names
+            else ABSENT
             for name in self.buckets
         }
 
-    def export_and_judge(self, is_whole, *, deletes, repeats):
+    def export_and_judge(self, is_whole, *, deletes, repeats, consent=0.4):
+        """`consent` is the probability with which the owner names a bucket, and passes `--bypass`."""
         here = {there: read_bucket(self.source, name) for name, there in self.names.items()}
         for name, state in here.items() if self.kind == "minio" else ():
             for key, versions in state.objects.items():
                 ids = [one.version_id if one.version_id == "null" else str(UUID(one.version_id)) for one in versions]
                 self.version_ids[name][key] = ids + self.version_ids[name].get(key, [])
-        named = [name for name in self.buckets if deletes and self.chance(0.4)]
+        named = [name for name in self.buckets if deletes and self.chance(consent)]
         named = named if any(one.objects for one in here.values()) else []
-        bypasses = deletes and self.chance(0.5)
+        bypasses = deletes and self.chance(consent)
         words = [] if is_whole else [*self.names]
         words += (f"--rename={name}={there}" for name, there in self.names.items() if name != there)
         words += ["--delete"] * deletes + ["--bypass"] * bypasses + [f"--make-equal={name}" for name in named]

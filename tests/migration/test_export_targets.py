@@ -4,6 +4,7 @@ import pytest
 
 from tests.api.migration.exporting.conftest import _state_folder, here  # noqa: F401 - fixtures
 from tests.api.migration.importing.between_clusters import blocking
+from tests.clients.other_stores import ACCESS, run_garage
 from tests.folders import DISK, short_folder
 from tests.migration import exporting
 from tests.migration.export_oracle import contents, read_bucket
@@ -25,6 +26,9 @@ def test_only_a_bucket_that_is_entirely_public_is_opened(here, target):  # noqa:
     names = ("denied", "blocked", "partly", "history", "entirely")
     for name in names:
         put(here, f"/{name}")
+        if target.web:  # Garage serves only buckets with a global name, which S3 cannot create
+            run_garage(target.folder, "bucket", "create", name)
+            run_garage(target.folder, "bucket", "allow", "--read", "--write", "--owner", name, "--key", ACCESS)
         if name == "history":
             exporting.set_versioning(here, name)
             put(here, f"/{name}/page", b"a mistake")
@@ -39,9 +43,13 @@ def test_only_a_bucket_that_is_entirely_public_is_opened(here, target):  # noqa:
     report = export(here, target.store, code=8)
     assert report["errors"] == {}
     for name in names:
-        found = read_bucket(target.store, name, (), target.web)
+        found = read_bucket(target.store, name)
         assert ("private/wages", b"content") in contents(found)
-        assert found.public == (contents(found) if name == "entirely" else set()), name
+        public = {key for key, _ in found.public}
+        if target.web:
+            host = {"host": f"{name}.web.localhost"}
+            public = {key for key in found.objects if target.web.fetch(f"/{key}", headers=host).status == 200}
+        assert public == ({*found.objects} if name == "entirely" else set()), name
 
 
 @pytest.mark.parametrize("target", ["garage"], indirect=True)
