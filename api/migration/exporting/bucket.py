@@ -19,7 +19,7 @@ from api.migration.exporting.results import BucketPlan, Plan
 from api.migration.exporting.settings import BucketSettingsExporter, fetch_target_setting, read_public_acl_grants
 from api.migration.exporting.target_bucket import ExportContext, TargetBucket, select_null_markers
 from api.migration.exporting.wanted_settings import WantedSettings
-from api.migration.importing.alignment import copy_record_id, lost_features_record_id, source_record_id
+from api.migration.importing.alignment import copy_record_id, lost_features_record_id
 from api.migration.importing.buckets import LOST_IDS_FEATURE
 from api.migration.importing.inventory import Inventory
 from api.migration.importing.listing import Version
@@ -283,12 +283,6 @@ class BucketExport(TargetBucket):
                     prepare()
                     sender = replace(keys, placement=found.placement)
                     self._workers.submit(partial(sender.send_missing_versions, found.key, difference))
-
-    def _record_pairs(self, found: ComparedKey) -> None:
-        """Record the copies that no export has sent, as evidence that this cluster had them."""
-        pairs = ((copy_record_id(copy.version_id, copy.etag), one) for one, copy in found.difference.pairs)
-        if new := [(copy, source_record_id(one)) for copy, one in pairs if copy not in found.copied]:
-            self._provenance.record.add(self._name, found.key, new)
 
     def _count_objects(self, comparison: BucketComparison) -> tuple[ObjectCounts, int, str | None]:
         """Compare both stores again. Return the counts, the number of versions that the target cannot have, and a key

@@ -73,14 +73,25 @@ class BucketComparison:
             copies = self.record.scan(self.bucket)
             for key, source, listed in merge_listings(iter(self.here or ()), iter(there or ())):
                 target = listed if there is None else self._add_unlisted_versions(key, source, listed, there)
+                copied = copies(key) if target else {}
                 if self.kind == "plain":
                     target = correct_listed_versions(self.target, self.bucket, target)
-                copied = copies(key) if target else {}
+                    target = tuple(self._correct_etag(one, copied) if copied or source else one for one in target)
                 # A store that maps keys to files keeps no versions of a folder.
                 placement = "replace" if key.endswith("/") and self._stores_keys_as_files() else self.placement
                 difference = self._compare_key(source, target, copied, placement)
                 obstacle = self._describe_collision(key, there) if difference.missing and there is not None else ""
                 yield ComparedKey(key, source, target, difference, copied, placement, obstacle)
+
+    def _correct_etag(self, listed: Version, copied: Mapping[str, str]) -> Version:
+        """Return an unknown version `null` with the ETag from a HEAD request. SeaweedFS lists a different ETag if the
+        object was uploaded in parts."""
+        is_known = listed.marker or listed.version_id != NULL or copy_record_id(NULL, listed.etag) in copied
+        if not is_known and self.target.server.startswith("SeaweedFS"):
+            with contextlib.suppress(Refused):
+                if (shown := head_version(self.target, self.bucket, listed.key, NULL)) is not None:
+                    return replace(listed, etag=shown.etag)
+        return listed
 
     def _stores_keys_as_files(self) -> bool:
         return self.exists_at_target and not self.is_dry_run and self.features.stores_keys_as_files(self.target)

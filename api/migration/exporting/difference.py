@@ -108,7 +108,7 @@ def compare_key_versions(
     wanted = _assign_copy_identities(source, kind, placement)
     if kind == "plain":
         aligned = compare_versions(source, candidates, copied, versioned=True)
-        pairs = pair_versions_with_copies(source, candidates, aligned)
+        pairs = _prefer_current_marker(pair_versions_with_copies(source, candidates, aligned), source, target, copied)
     else:
         pairs = _pair_versions_with_copies(wanted, target, copied, can_insert=kind == "minio")
     originals, copies = {version for version, _ in pairs}, {copy for _, copy in pairs}
@@ -117,6 +117,20 @@ def compare_key_versions(
     replaced = {one.version_id: one for one in target if one not in copies and one.version_id in needed}
     surplus = tuple(one for one in target if one not in copies and one.version_id not in replaced)
     return KeyDifference(missing, pairs, replaced, surplus, withheld, omitted)
+
+
+def _prefer_current_marker(
+    pairs: list[tuple[Version, Version]], source: Versions, target: Versions, copied: Mapping[str, str]
+) -> list[tuple[Version, Version]]:
+    """Pair this cluster's current delete marker with the target's, if an export has sent that marker.
+
+    An older marker is then removed instead of the current one. After the removal of a current marker, SeaweedFS serves
+    the deleted object again, even if it has another marker.
+    """
+    is_deleted = bool(pairs) and pairs[-1][0] == source[-1] and source[-1].marker and target[-1].marker
+    if is_deleted and copy_record_id(target[-1].version_id, target[-1].etag) in copied:
+        return [*pairs[:-1], (source[-1], target[-1])]
+    return pairs
 
 
 def _assign_copy_identities(source: Versions, kind: TargetKind, placement: Placement) -> dict[Version, CopyIdentity]:

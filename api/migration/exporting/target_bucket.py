@@ -16,6 +16,7 @@ from api.migration.exporting.provenance import Provenance
 from api.migration.exporting.results import ExportReport, Plan
 from api.migration.exporting.settings import fetch_target_setting
 from api.migration.exporting.stores import ClusterClient, TargetClient, TargetKind
+from api.migration.importing.alignment import copy_record_id, source_record_id
 from api.migration.importing.inventory import Inventory
 from api.migration.importing.listing import NULL, Version, Versions
 from api.migration.importing.metadata import fetch_active_lock
@@ -133,7 +134,15 @@ class TargetBucket:
                     if select_null_markers(copies):
                         before_null_marker()
                 if copies:
+                    self._record_pairs(found)
                     self._workers.submit(partial(keys.remove, copies))
+
+    def _record_pairs(self, found: ComparedKey) -> None:
+        """Record the pairs that the record lacks, as evidence that this cluster had these versions."""
+        pairs = found.difference.pairs
+        entries = ((copy_record_id(copy.version_id, copy.etag), source_record_id(one)) for one, copy in pairs)
+        if new := [(copy, original) for copy, original in entries if found.copied.get(copy) != original]:
+            self._provenance.record.add(self._name, found.key, new)
 
     @contextlib.contextmanager
     def _wait_for_jobs_on_exit(self) -> Iterator[None]:

@@ -1,6 +1,7 @@
 """The ids and dates that versions get in MinIO."""
 
 from api.migration.exporting.difference import compare_key_versions, to_minio_version_id
+from api.migration.importing.alignment import source_record_id
 from api.migration.importing.listing import Version
 from api.runtime.http.timestamps import iso_time
 
@@ -27,3 +28,13 @@ def test_versions_keep_their_order_in_minio_whatever_their_dates_are():
     assert [*compare_key_versions(source, copies[1:], {}, "minio", "versions").missing] == [source[0]]
     swapped = compare_key_versions(source, (copies[1], copies[0], *copies[2:]), {}, "minio", "versions")
     assert (len(swapped.replaced), swapped.surplus) == (4, ())
+
+
+def test_the_current_delete_marker_of_the_target_stays_if_an_older_one_can_go():
+    def marker(name):
+        return Version("key", name, iso_time(2000), marker=True)
+
+    source, target = (version("v", 1000), marker("m")), (version("1", 1000), marker("2"), marker("3"))
+    copied = {"1 etag": source_record_id(source[0]), "2 ": source_record_id(source[1]), "3 ": "a removed marker"}
+    found = compare_key_versions(source, target, copied, "plain", "versions")
+    assert (found.missing, found.surplus) == ({}, (target[1],))
